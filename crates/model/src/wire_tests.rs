@@ -371,6 +371,16 @@ fn version_8_messages_match_golden_bytes() {
     assert_eq!(bytes[4..], [0x7c, 3, 0, 0, 0, 0, 0, 0, 0]);
     assert!(FromStarter::is_frame_of_version_8(&bytes));
 
+    let order = ToStarter::OutputSince { since_ns: 3 };
+    let mut bytes = Vec::new();
+    order.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x3b, 3, 0, 0, 0, 0, 0, 0, 0]);
+    assert!(order.is_supported_by(8) && !order.is_supported_by(7));
+    let mut bytes = Vec::new();
+    FromStarter::OutputClock { now_ns: 3 }.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x7d, 3, 0, 0, 0, 0, 0, 0, 0]);
+    assert!(FromStarter::is_frame_of_version_8(&bytes));
+
     let report =
         FromStarter::Silences(vec![SilenceReport { ranks, state: WatchedState::Stopped, silent_ms: 9 }]);
     let mut bytes = Vec::new();

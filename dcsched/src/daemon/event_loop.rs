@@ -119,6 +119,7 @@ impl Daemon {
             self.subscriptions.keep_alive_due(),
             self.keys.check_due(&self.listeners),
             self.links.address_broadcast_due(),
+            self.links.output_clocks.next_due(),
             self.node_reconnect_deadline(),
             self.leadership.as_ref().map(DaemonLeadership::lease_check_due),
         ];

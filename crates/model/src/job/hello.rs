@@ -1,6 +1,6 @@
 //! Builds a starter's first message from the job record.
 
-use super::{JobOptions, JobRecord, NodeOptions, OutputTarget, RunInputs, StdinSource};
+use super::{JobOptions, JobRecord, NodeOptions, OutputOpenMode, OutputTarget, RunInputs, StdinSource};
 use crate::CpuBind;
 use crate::syntax::pattern::FilePattern;
 use crate::wire::{EnforcedLimits, OpenMpSetup, OutputSink, StarterHello, StarterHost, StreamPlan};
@@ -47,7 +47,7 @@ impl StarterHello {
                 stdin: inputs.stdin.clone(),
                 unbuffered: options.streams.unbuffered,
                 label: options.label,
-                ranks_are_subtasks: options.ranks == record.subtasks.len() && !options.is_dynamic(),
+                ranks_are_subtasks: record.ranks_are_subtasks(),
                 is_first_open: false,
                 since_ns: inputs.since_ns,
                 name: record.name.as_bytes().to_vec(),
@@ -118,6 +118,28 @@ impl JobRecord {
             .chain(input)
             .filter_map(|text| FilePattern::parse(text).ok())
             .any(|pattern| pattern.has_user_placeholder())
+    }
+
+    /// Whether the nodes have to agree on when an output file is truncated.
+    #[must_use]
+    pub fn truncates_shared_output(&self) -> bool {
+        if self.options.node.open_mode == Some(OutputOpenMode::Append) {
+            return false;
+        }
+        let (stdout, stderr) = output_sinks(&self.options);
+        for sink in [stdout, stderr] {
+            if let OutputSink::File(text) = sink
+                && let Ok(pattern) = FilePattern::parse(&text)
+                && pattern.is_shared_and_reused(self.ranks_are_subtasks())
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn ranks_are_subtasks(&self) -> bool {
+        self.options.ranks == self.subtasks.len() && !self.options.is_dynamic()
     }
 
     /// Whether the job's environment sets one of [`OPENMP_VARIABLES`].

@@ -219,6 +219,13 @@ impl FilePattern {
         self.has_placeholder(PatternPlaceholder::Node) || self.has_placeholder(PatternPlaceholder::Host)
     }
 
+    /// Whether several nodes may write a file of this name, and an earlier job may have written it too.
+    #[must_use]
+    pub fn is_shared_and_reused(&self, ranks_are_subtasks: bool) -> bool {
+        let is_of_one_subtask = self.is_per_subtask() || (self.is_per_rank() && ranks_are_subtasks);
+        !is_of_one_subtask && !self.is_per_node() && !self.is_per_job()
+    }
+
     /// Whether the pattern contains the user's name.
     #[must_use]
     pub fn has_user_placeholder(&self) -> bool {

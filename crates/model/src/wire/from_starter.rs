@@ -11,6 +11,7 @@ pub(super) const SILENCES_KIND: u8 = 0x79;
 pub(super) const STACKS_KIND: u8 = 0x7a;
 pub(super) const STOPPED_BY_SIGNAL_KIND: u8 = 0x7b;
 pub(super) const SIGNAL_DELIVERED_KIND: u8 = 0x7c;
+pub(super) const OUTPUT_CLOCK_KIND: u8 = 0x7d;
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -191,6 +192,11 @@ pub enum FromStarter {
     SignalDelivered {
         number: u64,
     },
+    /// Answers [`super::ToStarter::ReadOutputClock`]. Since version 8.
+    OutputClock {
+        /// In ns since 1970; 0 if the clock cannot be read.
+        now_ns: u64,
+    },
     /// From a serving starter: the first message on a control connection.
     State(Box<StarterState>),
     /// A report that the starter keeps until it is acknowledged.
@@ -224,7 +230,13 @@ impl FromStarter {
     pub fn is_frame_of_version_8(frame: &[u8]) -> bool {
         matches!(
             frame.get(size_of::<u32>()),
-            Some(&(SILENCES_KIND | STACKS_KIND | STOPPED_BY_SIGNAL_KIND | SIGNAL_DELIVERED_KIND))
+            Some(
+                &(SILENCES_KIND
+                    | STACKS_KIND
+                    | STOPPED_BY_SIGNAL_KIND
+                    | SIGNAL_DELIVERED_KIND
+                    | OUTPUT_CLOCK_KIND)
+            )
         )
     }
 

@@ -1,6 +1,8 @@
 //! The wire encoding of messages to and from a starter. Nothing that is stored uses these layouts.
 
-use super::from_starter::{SIGNAL_DELIVERED_KIND, SILENCES_KIND, STACKS_KIND, STOPPED_BY_SIGNAL_KIND};
+use super::from_starter::{
+    OUTPUT_CLOCK_KIND, SIGNAL_DELIVERED_KIND, SILENCES_KIND, STACKS_KIND, STOPPED_BY_SIGNAL_KIND,
+};
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
     HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, NodeStacks, OpenMpSetup,
@@ -50,6 +52,8 @@ layouts! { WireFormat;
         0x2e => FenceWanted(id),
         0x2f => FenceTooLarge(id),
         0x30 => Gpus(host),
+        0x3a => ReadOutputClock(launch),
+        0x3b => OutputSince { since_ns },
         0x3d => Silence { ranks, order },
         0x3f => Task(order),
     }
@@ -114,6 +118,7 @@ layouts! { WireFormat;
         STACKS_KIND => Stacks { ranks, stacks },
         STOPPED_BY_SIGNAL_KIND => StoppedBySignal { only },
         SIGNAL_DELIVERED_KIND => SignalDelivered { number },
+        OUTPUT_CLOCK_KIND => OutputClock { now_ns },
     }
     struct SilenceReport { ranks, state, silent_ms }
     enum WatchedState: u8, "state of ranks" { 0 => Running, 1 => Stopped, 2 => Ended }

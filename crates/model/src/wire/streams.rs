@@ -32,7 +32,8 @@ pub struct StreamPlan {
     /// cluster the first on this node.
     pub is_first_open: bool,
     /// In a cluster: output files that several nodes may write belong to an earlier job if they were last written
-    /// before this time. In ns since 1970, by the clock of the file system.
+    /// before this time. In ns since 1970, by the clock of the file system. It is the time of the submission, until
+    /// [`super::ToStarter::OutputSince`] gives that of the start.
     pub since_ns: u64,
     /// The job's name, for patterns.
     pub name: Vec<u8>,

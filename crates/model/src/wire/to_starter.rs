@@ -225,6 +225,13 @@ pub enum ToStarter {
         ranks: WatchedRanks,
         order: SilenceOrder,
     },
+    /// Asks for the time of the job's start by the clock of the shared output files that this launch will open. It
+    /// launches nothing; [`super::FromStarter::OutputClock`] answers. Since version 8.
+    ReadOutputClock(Box<AttemptLaunch>),
+    /// Replaces [`StreamPlan::since_ns`] before the first launch. Since version 8.
+    OutputSince {
+        since_ns: u64,
+    },
 }
 
 impl StarterHello {
@@ -239,7 +246,12 @@ impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
     pub fn is_supported_by(&self, version: u16) -> bool {
-        version >= crate::VERSION_8 || !matches!(self, Self::Silence { .. } | Self::Task(_))
+        match self {
+            Self::Silence { .. } | Self::Task(_) | Self::ReadOutputClock(_) | Self::OutputSince { .. } => {
+                version >= crate::VERSION_8
+            }
+            _ => true,
+        }
     }
 
     /// Appends the message to `out` as a frame.

@@ -34,7 +34,7 @@ pub use control::{ReportCursor, StarterControlClient, StarterControlEvent};
 pub use find::{DiscoveredJobDir, StarterLiveness, find_starters, starter_liveness};
 pub use gpus::GpuAccessController;
 pub use job_dir::{NodeJobDir, NodeJobDirs};
-pub use lock::{StarterLock, StarterLockBusy, whole_file_lock};
+pub use lock::{StarterLock, StarterLockBusy};
 pub use output::{StarterOutputEvent, StarterOutputReader};
 pub use start::{PendingStarter, StarterStartError, start, start_with_binding_choice};
 

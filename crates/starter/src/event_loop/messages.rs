@@ -141,6 +141,19 @@ impl Starter {
                         }
                     }
                 }
+                ToStarter::ReadOutputClock(launch) => {
+                    // Relative names would lead elsewhere if the job's working directory could not be entered.
+                    let now_ns = match &self.job {
+                        Some(job) if job.cwd.is_none() => job.files.read_output_clock(&launch),
+                        _ => None,
+                    };
+                    self.control.send(&FromStarter::OutputClock { now_ns: now_ns.unwrap_or(0) });
+                }
+                ToStarter::OutputSince { since_ns } => {
+                    if let Some(job) = &mut self.job {
+                        job.files.set_start_time(since_ns);
+                    }
+                }
                 ToStarter::Gpus(host) => {
                     if let Some(job) = &mut self.job {
                         job.env.gpus.host.copy_gpus_from(&host);

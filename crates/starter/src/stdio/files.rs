@@ -4,6 +4,7 @@
 
 use super::file_lock::SharedFileLock;
 use super::label::LineCursor;
+use super::old_output;
 use super::private_dirs::PrivateDirs;
 use super::shared_file::SharedOutputFile;
 use dc_model::SubtaskId;
@@ -24,6 +25,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, UNIX_EPOCH};
 
 /// A file that could not be opened or written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -211,6 +213,25 @@ impl StreamFiles {
         self.stdout.iter().chain(&self.stderr).filter_map(file)
     }
 
+    /// Returns the time of the job's start in ns since 1970, by the clock of the files that `launch` shares with other nodes.
+    pub fn read_output_clock(&self, launch: &AttemptLaunch) -> Option<u64> {
+        let mut paths = Vec::new();
+        for pattern in self.stdout.iter().chain(&self.stderr) {
+            if pattern.is_shared_and_reused(self.plan.ranks_are_subtasks) {
+                let name = self.expand_name(pattern, launch).ok()?;
+                paths.push(path_from_bytes(&name).to_owned());
+            }
+        }
+        let submitted = UNIX_EPOCH + Duration::from_nanos(self.plan.since_ns);
+        let start = old_output::mark_start(&paths, submitted)?;
+        Some(old_output::epoch_ns(start))
+    }
+
+    /// Sets the time of the job's start by that clock. Older content of shared files is an earlier job's.
+    pub fn set_start_time(&mut self, since_ns: u64) {
+        self.plan.since_ns = since_ns;
+    }
+
     /// Whether a rank can write the file of this pattern directly. Files shared by several ranks, and rank labels, need
     /// the starter in between.
     fn is_direct(&self, pattern: &FilePattern) -> bool {
@@ -270,8 +291,8 @@ impl StreamFiles {
             () if is_first && is_first_attempt && self.is_single_script() && !pattern.is_per_job() => {
                 TruncatePolicy::Truncate
             }
-            // Another node may have written there already. A name with the job's number has no old content.
-            () if is_first && !pattern.is_per_job() => TruncatePolicy::TruncateIfOlder(self.plan.since_ns),
+            // Another starter may have written there already. A name with the job's number has no old content.
+            () if is_new && !pattern.is_per_job() => TruncatePolicy::TruncateIfOlder(self.plan.since_ns),
             () => TruncatePolicy::Keep,
         };
         let marks = old != TruncatePolicy::Truncate

@@ -40,6 +40,8 @@ pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError>
             | ToStarter::TimeLimit { .. }
             | ToStarter::Suspend { .. }
             | ToStarter::Task(_)
+            | ToStarter::ReadOutputClock(_)
+            | ToStarter::OutputSince { .. }
             | ToStarter::Silence { .. }
             | ToStarter::KillAll) => orders.push(order),
             _ => return Err(StarterOrderError::NotAllowed),

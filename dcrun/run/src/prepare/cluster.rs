@@ -2,14 +2,13 @@
 //! shared directory and dcrun keeps the journal there, so it can be resumed without this scheduler and these nodes.
 
 use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, generate_job_uuid};
+use super::files::outputs::submission_time_ns;
 use super::files::{broadcast, stdin};
 use super::resume::{
     ResumeOutcome, ResumeOverrides, apply_run_options, check_domain_unchanged, has_costs, open_and_lock_job,
     prepare_resumed_run, replay_job,
 };
-use super::{
-    ClusterOffer, JobSetupError, OldOutputs, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
-};
+use super::{ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction};
 use crate::request::{NewJobRequest, RunOptions};
 use crate::script_step::tmpdir::follow_tmpdir;
 use dc_client::report::JobReportBuilder;
@@ -34,7 +33,6 @@ pub struct PreparedClusterJob {
     pub(crate) home: Option<OwnedJobDirectory>,
     /// The files to broadcast to the nodes, in record order.
     pub files: Vec<PathBuf>,
-    pub(crate) old_outputs: OldOutputs,
 }
 
 impl PreparedClusterJob {
@@ -160,15 +158,12 @@ pub(crate) fn prepare_new_cluster_job(
     let mut prepared = draft.into_prepared(input, prediction, run_options);
     let streams = StarterHello::from_record(&prepared.record, Path::new(""), &prepared.inputs).streams;
     let record = &prepared.record;
-    let mut old_outputs = OldOutputs::default();
     if record.options.node.open_mode.is_none()
         && let Some(first) = record.subtasks.iter().find(|subtask| subtask.cells > 0)
     {
-        old_outputs = OldOutputs::open(&streams, &record.cwd, first.args.clone());
-        prepared.inputs.since_ns = old_outputs.since_ns();
+        prepared.inputs.since_ns = submission_time_ns(&streams, &record.cwd, first.args.clone());
     }
-    let job =
-        PreparedClusterJob { prepared, node_request, state: Vec::new(), home: None, files, old_outputs };
+    let job = PreparedClusterJob { prepared, node_request, state: Vec::new(), home: None, files };
     Ok(home.into_iter().fold(job, PreparedClusterJob::with_directory))
 }
 
@@ -210,14 +205,7 @@ pub(crate) fn resume_from_directory(
         .collect();
     let written = writer.append(&records).and_then(|()| writer.sync());
     written.map_err(|error| SpoolError::Journal { dir: spool.path().to_owned(), error })?;
-    let mut job = PreparedClusterJob {
-        prepared,
-        node_request: request.clone(),
-        state,
-        home: None,
-        files,
-        old_outputs: OldOutputs::default(),
-    };
+    let mut job = PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files };
     records.iter().for_each(|(_, record)| job.prepared.account.on_record(record));
     Ok(ResumeOutcome::Ready(job.with_directory(OwnedJobDirectory { spool, writer })))
 }
@@ -248,14 +236,7 @@ pub(crate) fn resume_from_scheduler_state(
     let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
     let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
     let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();
-    Ok(PreparedClusterJob {
-        prepared,
-        node_request: request.clone(),
-        state,
-        home: None,
-        files: Vec::new(),
-        old_outputs: OldOutputs::default(),
-    })
+    Ok(PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files: Vec::new() })
 }
 
 /// Prepares to follow a job that another dcrun submitted. `before`: the state that the job resumed from.

@@ -2,11 +2,10 @@
 //! this host.
 
 use super::cluster::PreparedClusterJob;
+use super::files::outputs::submission_time_ns;
 use super::files::stdin;
 use super::mpi::{self, MpiLauncher};
-use super::{
-    JobSetupError, OldOutputs, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel,
-};
+use super::{JobSetupError, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel};
 use crate::request::RunOptions;
 use dc_client::JobBuilder;
 use dc_client::report::JobReportBuilder;
@@ -126,14 +125,9 @@ pub fn prepare_step(
         other => other,
     };
     let mut inputs = build_run_inputs(&record, run_options, Some(&launcher), input);
-    let mut old_outputs = OldOutputs::default();
     if record.options.node.open_mode != Some(OutputOpenMode::Append) {
-        old_outputs = OldOutputs::open(
-            &StarterHello::from_record(&record, Path::new(""), &inputs).streams,
-            &record.cwd,
-            Default::default(),
-        );
-        inputs.since_ns = old_outputs.since_ns();
+        let streams = StarterHello::from_record(&record, Path::new(""), &inputs).streams;
+        inputs.since_ns = submission_time_ns(&streams, &record.cwd, Default::default());
     }
     let prepared = PreparedJob {
         recording: None,
@@ -146,12 +140,5 @@ pub fn prepare_step(
         stdin_buffer_bytes: stdin::DEFAULT_STDIN_BUFFER_BYTES,
         warnings: Vec::new(),
     };
-    Ok(PreparedClusterJob {
-        prepared,
-        node_request: nodes,
-        state: Vec::new(),
-        home: None,
-        files: Vec::new(),
-        old_outputs,
-    })
+    Ok(PreparedClusterJob { prepared, node_request: nodes, state: Vec::new(), home: None, files: Vec::new() })
 }

@@ -29,6 +29,15 @@ impl Daemon {
         let Some(view) = self.core.jobs().get(job) else { return };
         // The earlier runs of a resumed job may have written this node's output files.
         let is_first = is_first && view.resource_request().resume_state.is_empty();
+        // A single script is the only writer of its files, and truncates them itself.
+        let is_single_script = view.is_script() && described.record.options.array.is_none();
+        if is_first
+            && !is_single_script
+            && !self.links.has_reached_a_node(job)
+            && described.record.truncates_shared_output()
+        {
+            self.links.output_clocks.want(view.uuid());
+        }
         let open = launch::open_message(
             &self.core,
             &self.settings,
@@ -100,6 +109,7 @@ impl Daemon {
         if order.predecessor.is_none() {
             self.links.unanswered_launches.on_launch(clock::now(), node, job);
         }
+        self.links.ask_for_output_clock(&mut self.connections, node, record.uuid, &order);
         self.queue_for_starter(node, record.uuid, &ToStarter::Launch(Box::new(order)));
         // A task may have changed while its launch waited for a prolog.
         if self.core.jobs().continues_after_gap(Target::subtask(job, subtask))
@@ -145,6 +155,7 @@ impl Daemon {
         self.warnings.on_launch(&self.core, job);
         if let Some(first) = gang.ranks.iter().flatten().next() {
             self.prepare_restart(node, job, first.subtask, attempt, first.rank.0 == 0);
+            self.links.ask_for_output_clock(&mut self.connections, node, record.uuid, first);
         }
         self.links.unanswered_launches.on_launch(clock::now(), node, job);
         self.queue_for_starter(node, record.uuid, &nodes.names);

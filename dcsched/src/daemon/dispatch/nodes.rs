@@ -253,6 +253,9 @@ impl Daemon {
                     self.signal_delivery().on_delivered(id, node, number)?;
                 }
             }
+            FromStarter::OutputClock { now_ns } => {
+                self.links.on_output_clock(&mut self.connections, &self.core, node, job, now_ns)
+            }
             FromStarter::Silences(_) | FromStarter::Stacks { .. } => {
                 for (part, order) in
                     silence::judge_report(&mut self.silences, &self.core, &self.job_cache, node, job, report)

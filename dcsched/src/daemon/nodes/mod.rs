@@ -11,6 +11,7 @@ mod large_fences;
 pub(super) mod launch;
 mod node_lists;
 pub(super) mod notices;
+mod output_clocks;
 pub(super) mod pending_signals;
 pub(super) mod preemption;
 pub(super) mod registration;
@@ -30,6 +31,7 @@ use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
 use fences::MpiFences;
 use node_lists::SentNodeLists;
+use output_clocks::OutputClocks;
 use self_drain::MissingHardware;
 use std::collections::{BTreeMap, BTreeSet};
 use stop_signals::StopSignals;
@@ -96,6 +98,7 @@ pub struct NodeLinks {
     fences: MpiFences,
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
+    pub output_clocks: OutputClocks,
     pub stop_signals: StopSignals,
     pub unanswered_launches: UnansweredLaunches,
     /// The number of users' signals that this run of dcsched has accepted.
@@ -208,6 +211,7 @@ impl NodeLinks {
             facts.has_listed_jobs = false;
         }
         self.schedule_address_broadcast();
+        self.output_clocks.give_up_on_node(node);
         self.starter_outbox.retain(|(receiver, _), _| *receiver != node);
         let why = why.unwrap_or("it has ended the connection");
         info!(node = node_name(core, node), "disconnected: {}", escaped(why));

@@ -2,11 +2,12 @@
 
 use super::NodeLinks;
 use super::stop_signals::StopSignal;
+use crate::daemon::clock;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::Connections;
 use crate::daemon::requests::stop::node_of_subtask;
 use dc_model::cluster::ToNode;
-use dc_model::wire::{FrameBuffer, FromStarter, ToStarter};
+use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
 use std::ops::RangeInclusive;
@@ -50,6 +51,9 @@ impl NodeLinks {
         self.flush_starter_outbox(connections, node, uuid);
         self.send_to_node(connections, node, open);
         self.starter_nodes.entry(job).or_default().insert(node);
+        if let Some(since_ns) = self.output_clocks.since_ns(uuid) {
+            self.queue_for_starter(connections, node, uuid, &ToStarter::OutputSince { since_ns });
+        }
         if self.stop_signals.is_job_stopped(job) {
             self.queue_for_starter(connections, node, uuid, &StopSignal::Stop.to_message(None));
         }
@@ -103,6 +107,7 @@ impl NodeLinks {
         self.forget_forwarded_reports((job, node, 0)..=(job, node, u64::MAX));
         self.remove_starter_node(core, node, job);
         self.starter_outbox.remove(&(node, job));
+        self.output_clocks.give_up_on_starter(job, node);
     }
 
     fn remove_starter_node(&mut self, core: &Cluster, node: NodeId, job: JobUuid) {
@@ -118,6 +123,7 @@ impl NodeLinks {
         self.starter_nodes.remove(&job);
         self.sent_node_lists.on_ended(job);
         self.fences.on_ended(uuid);
+        self.output_clocks.on_job_ended(uuid);
         self.forget_forwarded_reports((uuid, NodeId::MIN, 0)..=(uuid, NodeId::MAX, u64::MAX));
     }
 
@@ -233,21 +239,76 @@ impl NodeLinks {
         self.jobs_to_hold.insert(job);
     }
 
-    /// Sends the queued frames of one starter.
-    pub fn flush_starter_outbox(&mut self, connections: &mut Connections, node: NodeId, job: JobUuid) {
-        if let Some(frames) = self.starter_outbox.remove(&(node, job)) {
+    /// Asks a node for the clock of the shared output files, if `launch` is the first of a job that has such files.
+    pub fn ask_for_output_clock(
+        &mut self,
+        connections: &mut Connections,
+        node: NodeId,
+        job: JobUuid,
+        launch: &AttemptLaunch,
+    ) {
+        let can_answer = self.is_connected(node) && self.version(node) >= dc_model::VERSION_8;
+        if self.output_clocks.on_launch(clock::now(), job, node, can_answer) {
+            let question = ToStarter::ReadOutputClock(Box::new(launch.clone()));
+            self.send_ahead_of_outbox(connections, node, job, &question);
+        }
+    }
+
+    /// Passes a node's answer on to the job's starters, before the launches that have waited for it.
+    pub fn on_output_clock(
+        &mut self,
+        connections: &mut Connections,
+        core: &Cluster,
+        node: NodeId,
+        job: JobUuid,
+        now_ns: u64,
+    ) {
+        if self.output_clocks.on_answer(job, node, now_ns)
+            && let Some(id) = core.jobs().job_by_uuid(job)
+            && let Some(nodes) = self.starter_nodes.get(&id)
+        {
+            for node in nodes {
+                self.send_ahead_of_outbox(
+                    connections,
+                    *node,
+                    job,
+                    &ToStarter::OutputSince { since_ns: now_ns },
+                );
+            }
+        }
+    }
+
+    fn send_ahead_of_outbox(
+        &self,
+        connections: &mut Connections,
+        node: NodeId,
+        job: JobUuid,
+        message: &ToStarter,
+    ) {
+        if message.is_supported_by(self.version(node)) {
+            let mut frames = Vec::new();
+            message.encode(&mut frames);
             self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });
         }
     }
 
-    /// Sends the queued frames of all starters, except those that wait for the journal.
+    /// Sends the queued frames of one starter.
+    pub fn flush_starter_outbox(&mut self, connections: &mut Connections, node: NodeId, job: JobUuid) {
+        if let Some(frames) = self.starter_outbox.remove(&(node, job)) {
+            self.output_clocks.give_up(job);
+            self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });
+        }
+    }
+
+    /// Sends the queued frames of all starters, except those that wait for the journal or for the clock of their output.
     pub fn flush_all_starter_outboxes(&mut self, connections: &mut Connections, journal: &SchedulerJournal) {
         for job in std::mem::take(&mut self.jobs_to_hold) {
             self.hold_frames_until_durable(journal, job);
         }
         self.launch_marks.retain(|_, mark| !journal.is_durable(*mark));
+        self.output_clocks.give_up_overdue(clock::now());
         for ((node, job), frames) in std::mem::take(&mut self.starter_outbox) {
-            if self.launch_marks.contains_key(&job) {
+            if self.launch_marks.contains_key(&job) || self.output_clocks.is_awaited(job) {
                 self.starter_outbox.insert((node, job), frames);
             } else {
                 self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });

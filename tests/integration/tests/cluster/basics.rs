@@ -145,6 +145,27 @@ fn only_a_job_that_starts_truncates_its_output_file() {
     let held = cluster.command(0, "dcbatch").args("--parsable -H --wrap true").run().assert_status(0).stdout;
     dcrun(&format!("--detach -d afterok:{} true", held.trim())).assert_status(0);
     assert_eq!(fs::read_to_string(&path).unwrap(), "new\nnew\n");
+    fs::write(&path, "written while the job waits\n").unwrap();
     cluster.command(0, "dcctl").args(&format!("release {}", held.trim())).run().assert_status(0);
     until("the waiting job has truncated its file", || fs::read(&path).unwrap().is_empty().then_some(()));
+}
+
+#[test]
+fn a_job_that_waits_across_a_restart_of_dcsched_truncates_its_output_file() {
+    let Some(mut cluster) = TestCluster::start("a waiting job's output", ClusterSpec::new(2, 1)) else {
+        return;
+    };
+    let path = cluster.net.shared_dir().join("out");
+    fs::write(&path, "old\n").unwrap();
+    let submit = cluster.command(0, "dcbatch").args("--parsable -N 2 -n 2 --wrap").arg("touch up; sleep 600");
+    let blocker = submit.run().assert_status(0).stdout;
+    until("the cores are taken", || cluster.net.shared_dir().join("up").exists().then_some(()));
+    cluster.command(0, "dcrun").args("--detach -N 2 -n 2 -o out echo new").run().assert_status(0);
+    cluster.restart_dcsched();
+    cluster.command(0, "dccancel").args(blocker.trim()).run().assert_status(0);
+    let output = until("both ranks have written", || {
+        let output = fs::read_to_string(&path).unwrap();
+        (output.matches("new").count() == 2).then_some(output)
+    });
+    assert!(!output.contains("old"), "{output}");
 }

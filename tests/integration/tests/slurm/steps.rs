@@ -79,9 +79,39 @@ fn a_step_truncates_its_output_file_only_when_it_starts() {
 
 #[test]
 fn a_file_named_by_the_step_loses_an_earlier_jobs_output() {
-    // The pause is longer than a tick of the file system's clock.
-    let commands = "for word in first second; do sleep 0.05; srun -N2 -o out.%s echo $word; done; cat out.0";
-    assert_lines(&run_in_login_shell(&OneHostCluster::start(), "", commands), "second | second");
+    let commands = "
+        for word in first second; do srun -N2 -o out.%s echo $word; done; cat out.0
+        touch -d tomorrow out.0; srun -N2 -o out.%s echo third; cat out.0
+    ";
+    assert_lines(
+        &run_in_login_shell(&OneHostCluster::start(), "", commands),
+        "second | second | third | third",
+    );
+}
+
+#[test]
+fn a_step_truncates_what_was_written_while_it_waited() {
+    let job = r#"
+        srun -o log bash -c 'touch up.$SLURM_PROCID; after go; echo first' &
+        for task in 0 1 2 3; do after up.$task; done
+        srun -o log echo second 2>waits &
+        until grep -q retrying waits; do sleep 0.05; done
+        touch go; wait; cat log
+    "#;
+    let commands = "sbatch -Q -W -N2 -n4 -o out job; cat out";
+    assert_lines(
+        &run_in_login_shell(&OneHostCluster::start(), job, commands),
+        "second | second | second | second",
+    );
+}
+
+#[test]
+fn an_array_truncates_a_shared_file_once() {
+    let commands = r#"
+        for word in first second; do sbatch -Q -W -a 1-9 -o all --wrap "echo $word"; done
+        wc -l <all; uniq all
+    "#;
+    assert_lines(&run_in_login_shell(&OneHostCluster::start(), "", commands), "9 | second");
 }
 
 #[test]

@@ -271,6 +271,8 @@ impl<C: StarterChannel> NodeJob<C> {
             FromStarter::Saved { .. } => self.send_report(0, &message, actions),
             // If this message is lost, dcsched repeats the signal.
             FromStarter::SignalDelivered { .. } => self.send_report(0, &message, actions),
+            // If this message is lost, dcsched launches the job without it.
+            FromStarter::OutputClock { .. } => self.send_report(0, &message, actions),
             FromStarter::Fence(part)
                 if part.id.group == dc_starter::checkpoint::safe_sets::SAFE_SET_FENCE_GROUP =>
             {

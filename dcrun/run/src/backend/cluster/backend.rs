@@ -9,7 +9,6 @@ use crate::backend::journal;
 use crate::event_loop::{
     Backend, LoopAction, MergeVerdict, OutputDrainState, ResultLocation, RunEnd, RunExitSummary,
 };
-use crate::prepare::OldOutputs;
 use crate::ui::reporter::{AttachRole, JobControl, Reporter};
 use dc_client::SchedulerTarget;
 use dc_client::follow::JobSubscription;
@@ -72,7 +71,6 @@ pub(crate) struct ClusterBackendSetup {
     pub home: Option<crate::prepare::OwnedJobDirectory>,
     /// The same, if another dcrun has made it. This one keeps no journal there.
     pub shared_directory: Option<PathBuf>,
-    pub old_outputs: OldOutputs,
     /// How many of a rank's two output streams go to dcrun.
     pub streams: i8,
     /// Whether ranks may ask for standard input.
@@ -91,8 +89,6 @@ pub(crate) struct ClusterBackend {
     pub(super) named_spool: bool,
     pub(super) home: Option<ClusterJobDirectory>,
     pub(super) shared_directory: Option<PathBuf>,
-    /// The output files that are truncated at the first launch. Until then other jobs may need their content.
-    pub(super) old_outputs: OldOutputs,
     mailbox: Mailbox<ClusterBackendMessage>,
 
     pub(super) last_poll_ns: u64,
@@ -145,7 +141,6 @@ impl ClusterBackend {
             named_spool,
             home,
             shared_directory,
-            old_outputs,
             ..
         } = parts;
         let ClusterBackendSetup { streams: streams_per_attempt, has_input, is_resumed, role, .. } = parts;
@@ -186,7 +181,6 @@ impl ClusterBackend {
             named_spool,
             home: home.map(|home| ClusterJobDirectory::open(home, mailbox.clone())).transpose()?,
             shared_directory,
-            old_outputs,
             mailbox,
             last_poll_ns: 0,
             pending_reason: None,

@@ -161,7 +161,6 @@ impl ClusterBackend {
             self.reporter.input.iter_mut().for_each(|input| input.on_rank_ended(Some(placed.subtask)));
         }
         if let Record::Launched { subtask, attempt, rank, node, .. } = record {
-            std::mem::take(&mut self.old_outputs).truncate();
             self.streams.on_launched(
                 self.reporter.job.node_or_placeholder(node),
                 PlacedAttempt { subtask, attempt, rank, node },

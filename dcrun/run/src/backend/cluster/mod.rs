@@ -186,14 +186,7 @@ pub(crate) fn attach_to_job(
             .iter()
             .for_each(|text| messages::print_message(text));
     }
-    let job = PreparedClusterJob {
-        prepared,
-        node_request,
-        state,
-        home: None,
-        files: Vec::new(),
-        old_outputs: Default::default(),
-    };
+    let job = PreparedClusterJob { prepared, node_request, state, home: None, files: Vec::new() };
     follow_job(session, scheduler, (job, attached), None, role)
 }
 
@@ -228,7 +221,7 @@ fn follow_job(
 ) -> Result<u8, DcrunError> {
     let has_submitted = role == AttachRole::Owner;
     let SchedulerSession { target, connection, nodes } = scheduler;
-    let PreparedClusterJob { mut prepared, state, home, old_outputs, .. } = job;
+    let PreparedClusterJob { mut prepared, state, home, .. } = job;
     let rerun_command =
         prepared.recording.take().and_then(|command| command.save(Some((attached.id, &target))));
     let record = &prepared.record;
@@ -297,7 +290,6 @@ fn follow_job(
         named_spool,
         home,
         shared_directory,
-        old_outputs,
         streams,
         has_input,
         is_resumed: !state.is_empty(),

@@ -193,6 +193,7 @@ impl LocalBackend {
             | FromStarter::Paused { .. }
             | FromStarter::StoppedBySignal { .. }
             | FromStarter::SignalDelivered { .. }
+            | FromStarter::OutputClock { .. }
             | FromStarter::Fence(_) => {}
         }
     }

@@ -1,0 +1,172 @@
+//! Tells what an earlier job has left in an output file from what a new job writes, by the clock of the file system.
+//!
+//! Several nodes open a shared file in any order. Whichever locks it first truncates it, if it was last written before
+//! the job's start. Nothing here removes content unasked, so a node may read the clock at any time.
+
+use crate::client::lock::whole_file_lock;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+use nix::sys::stat::futimens;
+use nix::sys::time::TimeSpec;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// Assumed limit on the difference between the clocks of hosts. Some parallel file systems take a file's time from the host
+/// that writes it.
+pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+
+/// An output file of a job that has written nothing yet.
+#[derive(Debug)]
+pub struct OldOutput {
+    file: File,
+    /// The file's modification time when it was opened.
+    written: SystemTime,
+}
+
+impl OldOutput {
+    /// Opens or creates a regular file.
+    ///
+    /// # Errors
+    /// The file cannot be written, or is of another kind.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        // The reader of a named pipe would take its closing for the end of the output.
+        if matches!(path.metadata(), Ok(metadata) if !metadata.is_file()) {
+            return Err(Errno::EINVAL.into());
+        }
+        let mut options = File::options();
+        options.write(true).create(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
+        let file = dc_sys::files::open_after_lease(|| options.open(path))?;
+        let written = file.metadata()?.modified()?;
+        Ok(Self { file, written })
+    }
+
+    /// Reads the file system's clock by setting the file's access time. The modification time must stay, because the nodes
+    /// of a job that is writing the file go by it.
+    ///
+    /// # Errors
+    /// The file is another user's. Or it cannot be locked, so that one node could truncate it after another has written.
+    pub fn read_clock(&self) -> io::Result<SystemTime> {
+        fcntl(&self.file, FcntlArg::F_OFD_GETLK(&mut whole_file_lock(libc::F_WRLCK)))?;
+        futimens(&self.file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_OMIT)?;
+        let metadata = self.file.metadata()?;
+        let seconds = u64::try_from(metadata.ctime()).map_err(io::Error::other)?;
+        let nanoseconds = u32::try_from(metadata.ctime_nsec()).map_err(io::Error::other)?;
+        Ok(UNIX_EPOCH + Duration::new(seconds, nanoseconds))
+    }
+
+    /// Makes content count as older than `since` that was written a moment ago, or is dated in the future. What a running
+    /// job writes should stay new for that job's nodes, so the time goes back as little as possible, and not at all after
+    /// another write.
+    ///
+    /// # Errors
+    /// The file's times cannot be read or set.
+    pub fn date_before(&self, since: SystemTime) -> io::Result<()> {
+        let metadata = self.file.metadata()?;
+        if self.written >= since && metadata.len() > 0 && metadata.modified()? == self.written {
+            self.file.set_modified(since - Duration::from_nanos(1))?;
+        }
+        Ok(())
+    }
+
+    /// Empties the file, and returns the time of that by the file system's clock.
+    ///
+    /// # Errors
+    /// The file system refuses.
+    pub fn truncate(&self) -> io::Result<SystemTime> {
+        self.file.set_len(0)?;
+        self.file.metadata()?.modified()
+    }
+}
+
+/// Converts a time to ns since 1970; 0 if it is out of range.
+#[must_use]
+pub fn epoch_ns(time: SystemTime) -> u64 {
+    let elapsed = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_nanos()).unwrap_or(0)
+}
+
+/// Returns the time that counts as a job's start, by the clock of these files, after dating their content before it. Returns
+/// `None` if a clock cannot be read. Files that cannot be opened are left out, because the launch reports them.
+pub(super) fn mark_start(paths: &[impl AsRef<Path>], submitted: SystemTime) -> Option<SystemTime> {
+    let mut outputs = Vec::new();
+    let mut times = Vec::new();
+    for path in paths {
+        let Ok(output) = OldOutput::open(path.as_ref()) else { continue };
+        times.push(output.read_clock().ok()?);
+        outputs.push(output);
+    }
+    let start = start_time(submitted, times.into_iter().min()?);
+    for output in outputs {
+        // If this fails, the old content is kept.
+        let _ = output.date_before(start);
+    }
+    Some(start)
+}
+
+/// Chooses a time that none of the job's own output can precede. Content that is dated just before it must still be new
+/// for nodes that go by the submission, because they may have written it.
+fn start_time(submitted: SystemTime, now: SystemTime) -> SystemTime {
+    let after_submission = submitted + Duration::from_nanos(1);
+    after_submission.clamp(now - CLOCK_SKEW_MAX, now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+    use std::os::fd::AsFd;
+
+    fn modified(path: &Path) -> SystemTime {
+        path.metadata().unwrap().modified().unwrap()
+    }
+
+    #[test]
+    fn fresh_and_future_content_is_kept_and_counts_as_old() {
+        let dir = tempfile::tempdir().unwrap();
+        let fresh = dir.path().join("fresh");
+        let future = dir.path().join("future");
+        std::fs::write(&future, "old").unwrap();
+        File::open(&future).unwrap().set_modified(SystemTime::now() + Duration::from_hours(1)).unwrap();
+        std::fs::write(&fresh, "old").unwrap();
+        let start = mark_start(&[&fresh, &future], UNIX_EPOCH).unwrap();
+        for path in [fresh, future] {
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
+            assert!(modified(&path) < start);
+            std::fs::write(&path, "new").unwrap();
+            assert!(modified(&path) >= start);
+        }
+    }
+
+    #[test]
+    fn a_late_reading_leaves_the_jobs_own_output_newer_than_its_submission() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("all");
+        std::fs::write(&path, "running").unwrap();
+        let began = modified(&path) - Duration::from_millis(100);
+        assert!(mark_start(&[&path], began).is_some());
+        assert!(modified(&path) >= began);
+    }
+
+    #[test]
+    fn the_start_is_as_early_as_the_submission_and_the_clocks_skew_allow() {
+        let at = |ms| UNIX_EPOCH + Duration::from_millis(ms);
+        assert_eq!(start_time(at(1000), at(9000)), at(8000));
+        assert_eq!(start_time(at(8500), at(9000)), at(8500) + Duration::from_nanos(1));
+        assert_eq!(start_time(at(9900), at(9000)), at(9000));
+    }
+
+    #[test]
+    fn the_reader_of_a_named_pipe_sees_no_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = dir.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let reader = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(&pipe).unwrap();
+        assert_eq!(mark_start(&[&pipe], UNIX_EPOCH), None);
+        let events = PollFd::new(reader.as_fd(), PollFlags::POLLIN);
+        assert_eq!(poll(&mut [events], PollTimeout::ZERO), Ok(0));
+    }
+}
