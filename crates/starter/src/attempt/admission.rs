@@ -1,5 +1,5 @@
 //! Decides which launches are accepted: each attempt once; a newer attempt replaces an older one of the same
-//! subtask; none while too many reports are unacknowledged; none without a lease.
+//! subtask; none while too many reports are unacknowledged; none without a lease; none whose Stop came first.
 
 use super::table::{AttemptEndReport, AttemptKey, AttemptTable, end_message};
 use crate::control::connection::{ClientRefused, attempt_summary};
@@ -28,6 +28,8 @@ pub(crate) enum Admission {
 pub(crate) struct LaunchAdmission {
     /// The highest attempt number requested on this node for each subtask.
     highest_attempts: HashMap<SubtaskId, Attempt>,
+    /// For each subtask, the attempt whose Stop has overtaken its launch, with the signal.
+    early_stops: HashMap<SubtaskId, (Attempt, u8)>,
     /// Launches that wait until reports are acknowledged.
     deferred: VecDeque<Box<AttemptLaunch>>,
     /// Launches that wait for the end of an older attempt of the same subtask.
@@ -66,7 +68,7 @@ impl LaunchAdmission {
         Ok(self.supersede_older_attempt(launch, table, control))
     }
 
-    /// Records a launch's attempt number; returns whether the attempt is new and the starter's lease is valid.
+    /// Records a launch's attempt number; returns whether the attempt is new and wanted, and the starter's lease is valid.
     fn accept_attempt(
         &mut self,
         launch: &AttemptLaunch,
@@ -80,6 +82,13 @@ impl LaunchAdmission {
             return false;
         }
         *highest = attempt;
+        if let Some(&(stopped, signal)) = self.early_stops.get(&subtask)
+            && stopped == attempt
+        {
+            self.early_stops.remove(&subtask);
+            report_unlaunched(launch, signal, control);
+            return false;
+        }
         if !has_lease() {
             report_unlaunched(launch, SIGKILL as u8, control);
             return false;
@@ -162,7 +171,7 @@ impl LaunchAdmission {
         self.deferred_gang.take()
     }
 
-    /// Stops an attempt that is not launched yet; returns whether there was one.
+    /// Stops an attempt that is not launched yet, or whose launch is still to come; returns whether there was one.
     pub fn cancel(
         &mut self,
         subtask: SubtaskId,
@@ -170,6 +179,10 @@ impl LaunchAdmission {
         signal: u8,
         control: &mut ControlSocket,
     ) -> bool {
+        if self.highest_attempts.get(&subtask) < Some(&attempt) {
+            self.early_stops.insert(subtask, (attempt, signal));
+            return true;
+        }
         let is_meant = |launch: &AttemptLaunch| launch.subtask == subtask && launch.attempt == attempt;
         if let Some(at) = self.deferred.iter().position(|launch| is_meant(launch)) {
             report_unlaunched(&self.deferred[at], signal, control);

@@ -5,6 +5,7 @@ use dc_model::codec::DecodeError;
 use dc_model::wire::FromStarter;
 use dc_model::wire::{AttemptLaunch, FrameBuffer, StarterHello, ToStarter};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, SubtaskId};
+use std::collections::BTreeSet;
 use thiserror::Error;
 
 /// Why dcsched's order for a starter is invalid.
@@ -48,6 +49,29 @@ pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError>
         }
     }
     if buffer.has_partial_frame() { Err(StarterOrderError::Partial) } else { Ok(orders) }
+}
+
+/// The stops among `orders` whose launch is among them too. A starter that gets these first does not begin an attempt that
+/// was cancelled while this node hung, and so does not truncate output files that a later job has written.
+pub fn stops_of_unsent_launches(orders: &[ToStarter]) -> Vec<ToStarter> {
+    let mut stops = Vec::new();
+    if !orders.iter().any(|order| matches!(order, ToStarter::Stop { .. })) {
+        return stops;
+    }
+    let mut launched = BTreeSet::new();
+    for order in orders {
+        match order {
+            ToStarter::Launch(launch) => _ = launched.insert((launch.subtask, launch.attempt)),
+            ToStarter::Gang(gang) => {
+                launched.extend(gang.ranks.iter().flatten().map(|launch| (launch.subtask, launch.attempt)))
+            }
+            ToStarter::Stop { subtask, attempt, .. } if launched.remove(&(*subtask, *attempt)) => {
+                stops.push(order.clone())
+            }
+            _ => {}
+        }
+    }
+    stops
 }
 
 /// The first launch in an order that names CPUs which ranks may not use on this node.

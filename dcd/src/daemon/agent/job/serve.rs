@@ -13,6 +13,9 @@ impl<C: StarterChannel> NodeJob<C> {
     /// Sends dcsched's orders to the job's starter, or queues them until it is connected. Launches on CPUs outside
     /// `allowed` are refused.
     pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, actions: &mut Vec<NodeJobAction>) {
+        for stop in orders::stops_of_unsent_launches(&orders) {
+            self.send_order(&stop, actions);
+        }
         for order in orders {
             if let Some(launch) = orders::launch_outside_cpus(&order, allowed) {
                 let (subtask, attempt) = (launch.subtask, launch.attempt);
@@ -205,6 +208,9 @@ impl<C: StarterChannel> NodeJob<C> {
         self.known.replace(held.clone());
         if self.is_unreported {
             self.report_attempts(held.collect(), actions);
+        }
+        for stop in orders::stops_of_unsent_launches(&pending.orders) {
+            self.send_order(&stop, actions);
         }
         for order in pending.orders.drain(..) {
             self.known.on_order(&order);

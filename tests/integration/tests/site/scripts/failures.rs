@@ -178,3 +178,24 @@ fn jobs_leave_a_node_where_their_files_cannot_be_opened() {
     assert!(run_ok(&one_host, "dcqueue", &format!("-j {job} -o reason")).contains(".out"));
     assert_eq!(one_host.json_rows("dcinfo", &["-t", "up"], "nodes").len(), 2);
 }
+
+#[test]
+fn a_job_that_is_cancelled_while_its_node_hangs_does_not_start() {
+    let one_host = cluster("lease = \"10m\"");
+    let dcd = one_host.pids()[1].as_raw();
+    process::signal(dcd, Signal::SIGSTOP);
+    let jobs = ["", "-a 1"].map(|options| submit(&one_host, &format!("{options} -o out"), "touch ran"));
+    for job in &jobs {
+        until("the launch", || {
+            one_host.json_rows("dcqueue", &["-j", job], "jobs").pop().filter(|row| row["state"] == "running")
+        });
+        assert!(one_host.run("dccancel", &[job]).status.success());
+    }
+    fs::write(one_host.path("out"), "of a later job\n").unwrap();
+    process::signal(dcd, Signal::SIGCONT);
+    for job in &jobs {
+        assert!(wait_for_job_end(&one_host, job).starts_with("cancelled"));
+    }
+    assert_eq!(read(&one_host, "out"), "of a later job\n");
+    assert!(!one_host.path("ran").exists());
+}
