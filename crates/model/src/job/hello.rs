@@ -130,7 +130,7 @@ impl JobRecord {
         for sink in [stdout, stderr] {
             if let OutputSink::File(text) = sink
                 && let Ok(pattern) = FilePattern::parse(&text)
-                && pattern.is_shared_and_reused(self.ranks_are_subtasks())
+                && pattern.is_shared_and_truncated(self.ranks_are_subtasks(), self.options.array.is_some())
             {
                 return true;
             }

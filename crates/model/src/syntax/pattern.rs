@@ -219,11 +219,14 @@ impl FilePattern {
         self.has_placeholder(PatternPlaceholder::Node) || self.has_placeholder(PatternPlaceholder::Host)
     }
 
-    /// Whether several nodes may write a file of this name, and an earlier job may have written it too.
+    /// Whether several nodes may write a file of this name, and one of them has to truncate it. Only a script truncates a
+    /// file with the job's number, because its steps have that number too.
     #[must_use]
-    pub fn is_shared_and_reused(&self, ranks_are_subtasks: bool) -> bool {
-        let is_of_one_subtask = self.is_per_subtask() || (self.is_per_rank() && ranks_are_subtasks);
-        !is_of_one_subtask && !self.is_per_node() && !self.is_per_job()
+    pub fn is_shared_and_truncated(&self, ranks_are_subtasks: bool, is_script: bool) -> bool {
+        if self.is_per_subtask() || self.is_per_node() || (self.is_per_rank() && ranks_are_subtasks) {
+            return false;
+        }
+        if is_script { !self.is_per_array_task() } else { !self.is_per_job() }
     }
 
     /// Whether the pattern contains the user's name.

@@ -217,7 +217,7 @@ impl StreamFiles {
     pub fn read_output_clock(&self, launch: &AttemptLaunch) -> Option<u64> {
         let mut paths = Vec::new();
         for pattern in self.stdout.iter().chain(&self.stderr) {
-            if pattern.is_shared_and_reused(self.plan.ranks_are_subtasks) {
+            if pattern.is_shared_and_truncated(self.plan.ranks_are_subtasks, self.is_script) {
                 let name = self.expand_name(pattern, launch).ok()?;
                 paths.push(path_from_bytes(&name).to_owned());
             }
@@ -278,21 +278,25 @@ impl StreamFiles {
         let is_first_attempt = launch.attempt.0 <= 1;
         let is_new = !is_subtask_private && !self.opened_names.contains(&name);
         let is_first = is_new && self.plan.is_first_open;
+        let is_script_rerun = self.is_script && !is_first_run;
         let old = match () {
             () if self.mode == Some(OutputOpenMode::Append) => TruncatePolicy::Keep,
             () if self.mode == Some(OutputOpenMode::Truncate) && self.is_script && is_subtask_private => {
                 TruncatePolicy::Truncate
             }
-            () if is_subtask_private && is_first_run && !is_first_attempt => {
+            () if is_subtask_private && is_first_attempt => TruncatePolicy::Truncate,
+            () if is_subtask_private && is_script_rerun => TruncatePolicy::Keep,
+            // The earlier attempts may never have started, as after a restart of dcsched.
+            () if is_subtask_private => TruncatePolicy::TruncateIfOlder(self.plan.since_ns),
+            () if is_node_private => TruncatePolicy::truncate_if(is_first),
+            () if is_first && is_first_attempt && self.is_single_script() => TruncatePolicy::Truncate,
+            () if is_script_rerun && pattern.is_per_job() => TruncatePolicy::Keep,
+            // Another starter may have written there already.
+            () if is_first
+                && pattern.is_shared_and_truncated(self.plan.ranks_are_subtasks, self.is_script) =>
+            {
                 TruncatePolicy::TruncateIfOlder(self.plan.since_ns)
             }
-            () if is_subtask_private => TruncatePolicy::truncate_if(is_first_attempt),
-            () if is_node_private => TruncatePolicy::truncate_if(is_first),
-            () if is_first && is_first_attempt && self.is_single_script() && !pattern.is_per_job() => {
-                TruncatePolicy::Truncate
-            }
-            // Another starter may have written there already. A name with the job's number has no old content.
-            () if is_new && !pattern.is_per_job() => TruncatePolicy::TruncateIfOlder(self.plan.since_ns),
             () => TruncatePolicy::Keep,
         };
         let marks = old != TruncatePolicy::Truncate

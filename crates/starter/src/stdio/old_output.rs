@@ -51,11 +51,7 @@ impl OldOutput {
     /// The file is another user's. Or it cannot be locked, so that one node could truncate it after another has written.
     pub fn read_clock(&self) -> io::Result<SystemTime> {
         fcntl(&self.file, FcntlArg::F_OFD_GETLK(&mut whole_file_lock(libc::F_WRLCK)))?;
-        futimens(&self.file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_OMIT)?;
-        let metadata = self.file.metadata()?;
-        let seconds = u64::try_from(metadata.ctime()).map_err(io::Error::other)?;
-        let nanoseconds = u32::try_from(metadata.ctime_nsec()).map_err(io::Error::other)?;
-        Ok(UNIX_EPOCH + Duration::new(seconds, nanoseconds))
+        touch_access_time(&self.file)
     }
 
     /// Makes content count as older than `since` that was written a moment ago, or is dated in the future. What a running
@@ -80,6 +76,24 @@ impl OldOutput {
         self.file.set_len(0)?;
         self.file.metadata()?.modified()
     }
+}
+
+/// Reads the file system's clock at the directory of `path`.
+///
+/// # Errors
+/// The directory is missing, or another user's.
+pub fn read_clock_beside(path: &Path) -> io::Result<SystemTime> {
+    let directory = path.parent().ok_or(Errno::EINVAL)?;
+    touch_access_time(&File::options().read(true).custom_flags(libc::O_DIRECTORY).open(directory)?)
+}
+
+/// Sets a file's access time, and returns the time at which its file system has done so.
+fn touch_access_time(file: &File) -> io::Result<SystemTime> {
+    futimens(file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_OMIT)?;
+    let metadata = file.metadata()?;
+    let seconds = u64::try_from(metadata.ctime()).map_err(io::Error::other)?;
+    let nanoseconds = u32::try_from(metadata.ctime_nsec()).map_err(io::Error::other)?;
+    Ok(UNIX_EPOCH + Duration::new(seconds, nanoseconds))
 }
 
 /// Converts a time to ns since 1970; 0 if it is out of range.

@@ -151,21 +151,25 @@ fn only_a_job_that_starts_truncates_its_output_file() {
 }
 
 #[test]
-fn a_job_that_waits_across_a_restart_of_dcsched_truncates_its_output_file() {
-    let Some(mut cluster) = TestCluster::start("a waiting job's output", ClusterSpec::new(2, 1)) else {
+fn subtasks_that_wait_across_a_restart_of_dcsched_truncate_their_files() {
+    let Some(mut cluster) = TestCluster::start("waiting subtasks' output", ClusterSpec::new(2, 1)) else {
         return;
     };
-    let path = cluster.net.shared_dir().join("out");
-    fs::write(&path, "old\n").unwrap();
-    let submit = cluster.command(0, "dcbatch").args("--parsable -N 2 -n 2 --wrap").arg("touch up; sleep 600");
-    let blocker = submit.run().assert_status(0).stdout;
-    until("the cores are taken", || cluster.net.shared_dir().join("up").exists().then_some(()));
-    cluster.command(0, "dcrun").args("--detach -N 2 -n 2 -o out echo new").run().assert_status(0);
+    let dir = cluster.net.shared_dir().to_owned();
+    let paths: Vec<_> = (0..6).map(|subtask| dir.join(format!("out.{subtask}"))).collect();
+    for path in &paths {
+        fs::write(path, "old\n").unwrap();
+        let a_minute_ago = std::time::SystemTime::now() - std::time::Duration::from_mins(1);
+        fs::File::open(path).unwrap().set_modified(a_minute_ago).unwrap();
+    }
+    let kernel = "touch up; until test -e go; do sleep 0.05; done; echo new";
+    cluster.command(0, "dcrun").args("--detach -n 6 -o out.%T sh -c").arg(kernel).run().assert_status(0);
+    until("a subtask runs", || dir.join("up").exists().then_some(()));
     cluster.restart_dcsched();
-    cluster.command(0, "dccancel").args(blocker.trim()).run().assert_status(0);
-    let output = until("both ranks have written", || {
-        let output = fs::read_to_string(&path).unwrap();
-        (output.matches("new").count() == 2).then_some(output)
-    });
-    assert!(!output.contains("old"), "{output}");
+    fs::write(dir.join("go"), "").unwrap();
+    for path in &paths {
+        let output =
+            until("a subtask's end", || fs::read_to_string(path).ok().filter(|text| text.contains("new")));
+        assert_eq!(output, "new\n", "{}", path.display());
+    }
 }

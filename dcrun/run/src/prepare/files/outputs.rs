@@ -1,11 +1,11 @@
-//! Notes the time of a submission by the clock of its shared output files. The nodes truncate such a file if it is older.
+//! Notes the time of a submission by the clock of its output files. Content that is older is an earlier job's.
 //!
-//! The scheduler replaces this time by that of the job's start, unless the first node is too old or does not answer.
+//! For shared files the scheduler replaces this time by that of the job's start, unless the first node is too old or does not answer.
 
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::wire::{OutputSink, StreamPlan};
 use dc_model::{Rank, SubtaskArgs, SubtaskId};
-use dc_starter::stdio::old_output::{CLOCK_SKEW_MAX, OldOutput, epoch_ns};
+use dc_starter::stdio::old_output::{CLOCK_SKEW_MAX, OldOutput, epoch_ns, read_clock_beside};
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -20,25 +20,32 @@ pub(crate) fn submission_time_ns(plan: &StreamPlan, cwd: &Path, row: SubtaskArgs
         PatternValues { name: plan.name.clone(), user: plan.user.clone(), row, ..PatternValues::default() };
     let mut outputs = Vec::new();
     let mut times = Vec::new();
+    // A subtask's first attempt truncates its own file anyway. Later ones do so only by a clock that was read.
+    let mut unshared_time = SystemTime::UNIX_EPOCH;
     for sink in [&plan.stdout, &plan.stderr] {
         let OutputSink::File(text) = sink else { continue };
         let Ok(pattern) = FilePattern::parse(text) else { continue };
-        if !pattern.is_shared_and_reused(plan.ranks_are_subtasks) {
-            continue;
-        }
-        // Of ranks' files the first tells the time: all of them are in one place. The scheduler numbers a step.
-        if !pattern.is_per_step()
-            && let Ok(name) = pattern.expand(&names, Rank(0), SubtaskId(0))
-            && let Ok((output, now)) = open_output(&cwd.join(OsStr::from_bytes(&name)))
+        // Of ranks' files the first tells the time: all of them are in one place.
+        let path =
+            pattern.expand(&names, Rank(0), SubtaskId(0)).map(|name| cwd.join(OsStr::from_bytes(&name)));
+        if !pattern.is_shared_and_truncated(plan.ranks_are_subtasks, false) {
+            if let Ok(path) = path
+                && let Ok(now) = read_clock_beside(&path)
+            {
+                unshared_time = now - CLOCK_SKEW_MAX;
+            }
+        } else if !pattern.is_per_step()
+            && let Ok(path) = path
+            && let Ok((output, now)) = open_output(&path)
         {
             times.push(now);
             outputs.push(output);
         } else {
-            // The directory may exist on the nodes only.
+            // The scheduler numbers a step, and a directory may exist on the nodes only.
             times.push(unseen);
         }
     }
-    let since = times.into_iter().min().unwrap_or(unseen);
+    let since = times.into_iter().min().unwrap_or(unshared_time);
     for output in outputs {
         if output.date_before(since).is_err() {
             let _ = output.truncate();
@@ -114,6 +121,7 @@ mod tests {
         for (stdout, stderr) in [("sub.%T", "n.%N"), ("j.%j", "no/such"), ("step.%s", "step.%s")] {
             assert!(submit_over_old(dir.path(), &[], stdout, stderr) > 0);
         }
+        assert_eq!(submit_over_old(dir.path(), &[], "no/such.%T", "no/such.%T"), 0);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -101,3 +101,11 @@ fn a_script_empties_the_file_that_another_has_written_while_it_waited() {
     desk.output("dcctl release 1; dcctl wait 1");
     assert_eq!(desk.output("dclog 1"), "second");
 }
+
+#[test]
+fn scripts_and_arrays_empty_files_that_another_cluster_has_numbered_alike() {
+    let desk = Desk::on_cluster();
+    desk.output("echo old | tee dc-1.out all.2; dcbatch -W --wrap 'echo script'");
+    desk.output("dcbatch -W -a 1-2 -o all.%A --wrap 'echo task'");
+    assert_eq!(desk.output("cat dc-1.out all.2 | xargs"), "script task task");
+}
