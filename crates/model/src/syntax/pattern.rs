@@ -219,8 +219,8 @@ impl FilePattern {
         self.has_placeholder(PatternPlaceholder::Node) || self.has_placeholder(PatternPlaceholder::Host)
     }
 
-    /// Whether several nodes may write a file of this name, and one of them has to truncate it. Only a script truncates a
-    /// file with the job's number, because its steps have that number too.
+    /// Whether several nodes may write a file of this name, and one of them has to truncate it. For a file with the job's
+    /// number, the manual promises that dcrun keeps its content, and that a script empties it.
     #[must_use]
     pub fn is_shared_and_truncated(&self, ranks_are_subtasks: bool, is_script: bool) -> bool {
         if self.is_per_subtask() || self.is_per_node() || (self.is_per_rank() && ranks_are_subtasks) {
