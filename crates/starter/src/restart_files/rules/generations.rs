@@ -200,7 +200,8 @@ impl GenerationTracker {
             Verdict { has_answered: has_restart_file && progress.is_answer(), ..Verdict::default() };
         if has_restart_file || saves.len() > 1 {
             let written = saves.iter().flat_map(|save| self.written_files(save));
-            verdict.first_save_ns = written.map(|written| written.file.stamp.modified_ns).min();
+            let dated = written.filter(|written| !written.has_time_of_replaced_version());
+            verdict.first_save_ns = dated.map(|written| written.file.stamp.modified_ns).min();
         }
         if !is_whole && progress.is_being_written(now) {
             verdict.unfinished = progress.unfinished_files();

@@ -219,6 +219,17 @@ fn a_save_at_the_stop_signal_counts() {
 }
 
 #[test]
+fn a_file_that_is_listed_during_its_truncation_does_not_date_the_first_save() {
+    let mut player = Player::play("state", "0:state", 5000);
+    player.files.write("state", 0, 0);
+    player.look();
+    assert_eq!(player.verdict.first_save_ns, None);
+    player.files.write("state", 100, 5000);
+    player.look();
+    assert_eq!(player.verdict.first_save_ns, Some(player.files.list()[0].stamp.modified_ns));
+}
+
+#[test]
 fn an_open_log_is_no_save() {
     let inner = "0:out/log=1+ 100:out/c1/a 3000:out/log=2+ 3000:out/c2/a";
     assert_eq!(stored("out", inner), ["2100:out/c1/a", "5000:out/c1/a out/c2/a"]);

@@ -48,6 +48,11 @@ impl WrittenFile<'_> {
     fn is_emptied(&self) -> bool {
         self.file.is_named && self.file.stamp.len == 0 && self.history.replaced_ns.is_some()
     }
+
+    /// Whether the file was listed during its truncation. Linux sets the length first, so the time may be another job's.
+    pub fn has_time_of_replaced_version(&self) -> bool {
+        self.file.stamp.len == 0 && self.history.replaced_ns == Some(self.file.stamp.modified_ns)
+    }
 }
 
 #[derive(Debug)]
