@@ -112,7 +112,8 @@ impl GuardedFile {
         if let Some((why, remedy)) = wrong {
             return Err(UntrustedFileError::Mode { path, mode, why, remedy });
         }
-        if stat.st_nlink != 1 {
+        // A file has no link if another process has replaced it since it was opened. Its content is still whole.
+        if stat.st_nlink > 1 {
             return Err(UntrustedFileError::Links { path, links: stat.st_nlink });
         }
         let bytes = file.len_bytes();
