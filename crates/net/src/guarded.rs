@@ -207,3 +207,38 @@ pub(crate) fn check_owner(path: &Path, owner: u32) -> Result<(), UntrustedFileEr
         Err(UntrustedFileError::Owner { path: path.to_owned(), owner, me })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dc_sys::files::{DiskIo, RealDisk};
+    use std::ffi::OsStr;
+    use std::os::fd::{BorrowedFd, OwnedFd};
+
+    /// A disk on which the file `next` replaces a file as soon as that has been opened.
+    #[derive(Debug)]
+    struct ReplacingDisk;
+
+    impl DiskIo for ReplacingDisk {
+        fn open(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<OwnedFd> {
+            let file = RealDisk.open(dir, name)?;
+            RealDisk.rename(dir, OsStr::new("next"), name)?;
+            Ok(file)
+        }
+    }
+
+    #[test]
+    fn a_file_that_is_replaced_after_its_opening_is_read() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("peers");
+        let mut peers = GuardedFile::open_parent(&path).unwrap();
+        peers.create(0o644, b"old").unwrap();
+        std::fs::write(temp.path().join("next"), "new").unwrap();
+        (peers.dir, _) = OpenDir::open_parent_on(Arc::new(ReplacingDisk), &path).unwrap();
+
+        let content = peers.read(FileSecrecy::Public, 100);
+
+        assert_eq!(content, Ok(Some(b"old".to_vec())));
+        assert_eq!(std::fs::read(&path).unwrap(), b"new");
+    }
+}
