@@ -41,7 +41,7 @@ fn killed_attempt_resumes_from_checkpoint_with_consistent_ledger() {
     let test_dir = TestDir::new();
     let ledger = Ledger::new(test_dir.path("ledger"));
     let script = format!(
-        "if [ $DC_SUBTASK.$DC_ATTEMPT = 1.1 ]; then {kernel} & while ! grep -q 'saved.*subtask=1 ' {book}; do :; done; \
+        "if [ $DC_SUBTASK.$DC_ATTEMPT = 1.1 ]; then {kernel} & while ! grep -qs 'saved.*subtask=1 ' {book}; do :; done; \
          kill -9 $!; kill -9 $$; fi; exec {kernel}",
         kernel = linked_fixture("ledger").display(),
         book = ledger.dir().join("book").display(),

@@ -70,7 +70,7 @@ fn a_step_truncates_its_output_file_only_when_it_starts() {
         for task in 0 1 2 3; do after up.$task; done
         srun -I -Q -o log echo refused 2>/dev/null; cat log
         srun -o log echo new 2>waits &
-        until grep -q retrying waits; do sleep 0.05; done
+        until grep -qs retrying waits; do sleep 0.05; done
         touch go; wait; uniq seen; uniq log
     "#;
     let commands = "sbatch -Q -W -N2 -n4 -o out job; cat out";
@@ -95,7 +95,7 @@ fn a_step_truncates_what_was_written_while_it_waited() {
         srun -o log bash -c 'touch up.$SLURM_PROCID; after go; echo first' &
         for task in 0 1 2 3; do after up.$task; done
         srun -o log echo second 2>waits &
-        until grep -q retrying waits; do sleep 0.05; done
+        until grep -qs retrying waits; do sleep 0.05; done
         touch go; wait; cat log
     "#;
     let commands = "sbatch -Q -W -N2 -n4 -o out job; cat out";

@@ -135,7 +135,7 @@ fn salloc_starts_its_command_only_after_a_good_prolog() {
     for (status, notes) in [(0, "prolog\ncommand\n"), (1, "prolog\n")] {
         let mut cluster = OneHostCluster::without_nodes();
         let prolog =
-            format!("until grep -q Waiting said; do sleep 0.05; done; echo prolog >>notes; exit {status}");
+            format!("until grep -qs Waiting said; do sleep 0.05; done; echo prolog >>notes; exit {status}");
         let lines = hook(&cluster, "prolog", &prolog);
         add_node(&mut cluster, "n1", &lines);
         wait_for_node_state(&cluster, "n1", "up");

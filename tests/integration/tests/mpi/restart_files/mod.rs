@@ -109,7 +109,7 @@ fn ranks_on_several_nodes_and_scripts_restart_from_their_files() {
     let Some(cluster) = cluster("restart files") else { return };
     let sh = |line: &str| cluster.command(0, "sh").arg("-c").arg(line);
     // The rank on the second node dies in its write, when the first has written its file.
-    let kill = "[ $step.$DC_ATTEMPT.$DC_RANK != 3.1.1 ] || { until grep -qx 3 state.0; do sleep 0.02; done; sleep 0.5; kill -9 $$; }";
+    let kill = "[ $step.$DC_ATTEMPT.$DC_RANK != 3.1.1 ] || { until grep -qsx 3 state.0; do sleep 0.02; done; sleep 0.5; kill -9 $$; }";
     let line = "dcrun -n 2 --mpi=native --checkpoint-files state.%t --restart-with '{command} {checkpoint}' ./counter state.RANK | sort";
     let done = sh(line).env("AT_STEP", kill).run().assert_status(0);
     let of_rank = |rank| format!("rank {rank} is done\nrank {rank} starts at 0\nrank {rank} starts at 2\n");

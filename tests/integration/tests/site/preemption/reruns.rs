@@ -502,7 +502,7 @@ fn a_scripts_ranks_restart_from_one_save_and_append_to_their_output() {
     let script = r#"[ $DC_ATTEMPT = 1 ] || exec srun -n 1 -o log cat state.0 state.1
         srun -n 1 -o log echo first; echo 1 | tee state.1 >state.0
         until find "$DC_SPOOL/ckpt" -name '*01.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
-        echo 2 >state.0; until grep -q state.0 .dc-saving-*; do sleep 0.02; done
+        echo 2 >state.0; until grep -qs state.0 .dc-saving-*; do sleep 0.02; done
         srun -n 1 sh -c 'kill -KILL $$'"#;
     let job = sbatch(&site, "--export=ALL,DC_GRACE=1 --checkpoint-files state.%t", script);
     assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));

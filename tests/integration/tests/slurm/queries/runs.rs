@@ -155,7 +155,7 @@ fn the_last_task_requeues_only_itself_by_its_number() {
         let site = start();
         let script = format!(
             "echo $SLURM_ARRAY_TASK_ID >>ran; [ $SLURM_ARRAY_TASK_ID = 2 ] || {{ eval \"$WAITS\"; exit; }}; \
-             [ ! -e again ] || exec touch go; until grep -q 1 ran; do sleep 0.05; done; \
+             [ ! -e again ] || exec touch go; until grep -qs 1 ran; do sleep 0.05; done; \
              touch again; SLURM_ARRAY_TASK_ID=1; {command} requeue $SLURM_JOB_ID; sleep 600"
         );
         site.assert_output(
