@@ -62,7 +62,8 @@ def is_step_comparable(header: Options, step: Options, script: Variables) -> boo
 
 
 def step_differences(header: Options, step: Options, slurm: list[Variables], dc: list[Variables], excused: set[str]) -> Iterator[str]:
-    is_short = any(len(own) * count(step, "cpus-per-task") > int(own[0]["SLURM_CPUS_ON_NODE"]) for own in tasks_by_node(slurm).values())
+    cpus_per_task = count(step, "cpus-per-task") or 1
+    is_short = any(len(own) * cpus_per_task > int(own[0]["SLURM_CPUS_ON_NODE"]) for own in tasks_by_node(slurm).values())
     if is_short and "overcommit" not in header:
         # Slurm checks only the sum of CPUs, and lets tasks share them.
         return

@@ -67,6 +67,9 @@ def job_promises(header: Options, job: JobResult, threads: int) -> Promises:
         yield "one task on each node, and no SLURM_NTASKS", len(tasks) == len(names) and "SLURM_NTASKS" not in job["script"]
     if "ntasks-per-node" in header and not {"ntasks", "ntasks-per-gpu"} & set(header) and not {"gpus", "gpus-per-task"} <= set(header):
         yield "as many tasks on each node", len(tasks) == len(names) * count(header, "ntasks-per-node")
+    if "ntasks-per-gpu" in header:
+        lone_tasks = [own[0] for own in tasks_by_node(tasks).values() if len(own) == 1]
+        yield "one GPU for a task that is alone on its node", all(len(gpus_of([task])) == 1 for task in lone_tasks)
     yield "SLURM_NTASKS", job["script"].get("SLURM_NTASKS") in (None, str(len(tasks)))
     yield "squeue's totals", job["listed"] == f"{sum(cpus for cpus, _ in job['nodes'].values())} {len(names)}"
     if "nodelist" in header:
