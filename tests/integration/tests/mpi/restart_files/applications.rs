@@ -14,13 +14,14 @@ use std::path::Path;
 use std::time::Duration;
 
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
-const ALL_FAULTS: [Fault; 5] =
-    [Fault::KilledRank, Fault::TimeLimit, Fault::Preemption, Fault::Move, Fault::LostHost];
+const ALL_FAULTS: [Fault; 6] =
+    [Fault::KilledRank, Fault::Stop, Fault::TimeLimit, Fault::Preemption, Fault::Move, Fault::LostHost];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
     KilledRank,
     LostHost,
+    Stop,
     TimeLimit,
     Preemption,
     Move,
@@ -69,12 +70,15 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
                 Fault::LostHost => cluster.host(first).power_off(),
                 Fault::Preemption => ok("dcrun -p urgent -N 3 -n 3 true".to_owned()),
                 Fault::Move => ok(format!("dcctl drain --move {}", cluster.host(first).name())),
-                Fault::TimeLimit => {
+                Fault::Stop => {
                     dcrun.signal(Signal::SIGTERM);
                     let _ = dcrun.finish_within(RUN_TIMEOUT).assert_status(143);
-                    let limited =
-                        start(&cluster, "run", &format!("{options} -t 2s")).finish_within(RUN_TIMEOUT);
-                    let _ = limited.assert_status(124);
+                    dcrun = start(&cluster, "run", options);
+                }
+                Fault::TimeLimit => {
+                    // A limit that is given at the start could end before the first checkpoint, or after the program.
+                    ok("dcctl update $(dcqueue -h -o id) time=0:01".to_owned());
+                    let _ = dcrun.finish_within(RUN_TIMEOUT).assert_status(124);
                     dcrun = start(&cluster, "run", &format!("{options} -t 1h"));
                 }
             }
