@@ -26,9 +26,17 @@ const SUBMISSIONS: [(&str, &str, bool); 8] = [
     ("ann", "-A ice --qos debug", false),
 ];
 
+fn wait_for_idle_nodes(hosts: &SystemdHosts) {
+    let line =
+        ". /etc/profile; until [ $(sinfo -h -N -p main -o %T | grep -cx idle) = 2 ]; do sleep 0.2; done";
+    hosts.run("head", line);
+}
+
 /// Runs the submissions, and returns the jobs' output.
 fn job_outputs(hosts: &SystemdHosts) -> Vec<String> {
     let run = |(user, options, is_accepted): &(&str, &str, bool)| {
+        // A job would pass over a node on which the epilog of the job before it still runs.
+        wait_for_idle_nodes(hosts);
         let line = format!(
             ". /etc/profile; sbatch -Q --wait -o out {options} --wrap '{SHOW_JOB}' >/dev/null && cat out"
         );
@@ -64,7 +72,7 @@ fn migration_man_page_runs_as_written() {
     let shared = hosts.net.shared_dir();
     fs::write(shared.join("slurm-site"), include_str!("slurm-site")).unwrap();
     HOSTS.iter().for_each(|name| drop(hosts.run(name, "sh /srv/slurm-site")));
-    hosts.run("head", "until [ $(sinfo -h -N -p main -t idle | wc -l) = 2 ]; do sleep 0.2; done");
+    wait_for_idle_nodes(&hosts);
     fs::write(shared.join("job.sh"), &man_page_blocks(PAGE, Some(COMPARE_SECTION))[0].text).unwrap();
     hosts.run("head", "install /srv/job.sh /home/ann");
 
