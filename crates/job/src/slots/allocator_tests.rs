@@ -284,3 +284,17 @@ proptest! {
         prop_assert_eq!(ended, needs.len(), "all have run");
     }
 }
+
+#[test]
+fn a_rank_from_before_a_restart_stays_taken_when_the_count_is_raised_to_it() {
+    let mut allocator = SlotAllocator::new(&spec(&[need(1, 1, 0); 8], 2));
+    allocator.hold_rank(Rank(2));
+    allocator.hold_rank(Rank(3));
+    allocator.release_held_rank(Rank(3));
+    assert_eq!(allocator.free_rank_count(), 2);
+
+    allocator.raise_rank_count(5);
+    assert_eq!(allocator.free_rank_count(), 4);
+    allocator.release_held_rank(Rank(2));
+    assert_eq!(allocator.free_rank_count(), 5);
+}

@@ -17,7 +17,8 @@ pub(super) struct RankSlots {
     /// CPU map entries in use: rank r has entry r modulo this. 0 without a map.
     entries: u32,
     /// Ranks held by several attempts, with the number of extra holders. Caused by attempts from before a restart that
-    /// were reported late.
+    /// were reported late. Such an attempt can also have a rank beyond `count`, if an array's throttle was higher at
+    /// its launch. It counts as an extra holder, so that its rank stays taken when the count is raised again.
     shared: BTreeMap<u32, u32>,
 }
 
@@ -101,13 +102,13 @@ impl RankSlots {
         let class = self.map_entry_index(rank);
         if self.is_one_per_subtask || self.free[class].contains(&rank) {
             self.take(rank);
-        } else if rank < self.count {
+        } else {
             *self.shared.entry(rank).or_insert(0) += 1;
         }
     }
 
     pub fn free(&mut self, rank: u32) {
-        if self.is_one_per_subtask || rank >= self.count {
+        if self.is_one_per_subtask {
             return;
         }
         if let Some(more) = self.shared.get_mut(&rank) {
@@ -115,6 +116,9 @@ impl RankSlots {
             if *more == 0 {
                 self.shared.remove(&rank);
             }
+            return;
+        }
+        if rank >= self.count {
             return;
         }
         let class = self.map_entry_index(rank);

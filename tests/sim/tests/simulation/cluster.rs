@@ -155,6 +155,14 @@ fn operators_orders_lose_no_work() {
     );
 }
 
+/// In this seed an array's throttle is lowered, the scheduler restarts, and the throttle is raised while a task runs.
+#[test]
+fn a_throttle_can_be_raised_after_a_restart() {
+    let faults = FaultRates { operated: 200, ..FaultRates::OUTAGES };
+    let counts = run_seeds("with a raised throttle", 19_501_009..19_501_010, faults);
+    assert!(counts.contains_key("throttles changed"));
+}
+
 #[test]
 fn same_seed_gives_same_run() {
     assert_eq!(
