@@ -47,8 +47,8 @@ impl<'a> ShareCores<'a> {
         Some(cores)
     }
 
-    /// Deals an attempt as many cores as it needs. All attempts of a rank get the same ones. Returns them, unless no
-    /// core is free.
+    /// Deals an attempt as many cores as it needs. All attempts of a rank get the same ones. Returns them, unless none
+    /// of its cores is free.
     fn take_needed(&mut self, held: &HeldAttempt) -> Option<Vec<u32>> {
         if let Some(cores) = self.cores_of_rank.get(&held.rank) {
             return Some(cores.clone());
@@ -64,14 +64,14 @@ impl<'a> ShareCores<'a> {
             self.pool.cores_with_cpus(&held.cpus)
         };
         cores.retain(|core| self.pool.are_free(&[*core]));
+        if cores.is_empty() {
+            return None;
+        }
         // Other ranks may have been dealt this one's cores, and then theirs are left.
         let reachable: BTreeSet<u32> = cores.iter().copied().collect();
         cores.extend(self.ranks_of_core.keys().filter(|core| !reachable.contains(core)));
         cores.sort_by_key(|core| self.ranks_of_core.get(core).copied().unwrap_or(0));
         cores.truncate(wanted as usize);
-        if cores.is_empty() {
-            return None;
-        }
         cores.sort_unstable();
         for core in &cores {
             *self.ranks_of_core.entry(*core).or_default() += 1;
@@ -99,8 +99,13 @@ pub(super) fn adopt_attempts(
     if held.is_empty() {
         return requests;
     }
-    // Attempts with the least choice of cores come first.
-    held.sort_by_key(|held| (held.cpus.is_empty(), held.cpus.len()));
+    // Attempts with the least choice of cores come first. Those whose cores a crash has given back to another job come
+    // last, so that they displace no other attempt.
+    let pool = tables.allocations().core_pool_for_job(id, node);
+    held.sort_by_cached_key(|held| {
+        let has_lost_cores = matches!(pool, Some(pool) if !pool.are_free(&pool.cores_with_cpus(&held.cpus)));
+        (has_lost_cores, held.cpus.is_empty(), held.cpus.len())
+    });
     let Adoption { cores, memory_bytes, attempts } = plan_adoption(tables, id, node, &held);
     let mut adopted = Vec::new();
     for (at, held) in held.into_iter().enumerate() {
