@@ -1,7 +1,7 @@
 //! The interface of a job to the cluster around it.
 
 use super::{DurableJobState, Job, JobSpec, RunningAttempt};
-use dc_model::{Attempt, SubtaskId};
+use dc_model::{Attempt, Outcome, SubtaskId};
 
 impl Job {
     /// Creates a job from a known durable state, ready for recovery.
@@ -28,11 +28,18 @@ impl Job {
     }
 
     /// All attempts launched in the selected node shares that have not ended, sorted by subtask. Includes prelaunched
-    /// attempts.
+    /// attempts, and the ended ranks of a gang that runs on, unless they were stopped before they started.
     #[must_use]
     pub fn attempts_launched_in(&self, is_selected: impl Fn(u32) -> bool) -> Vec<RunningAttempt> {
-        let all = self.live.all_running().into_iter();
-        all.filter(|running| is_selected(running.placement.node_share)).collect()
+        let has_never_started = |subtask| match self.end_in_gang(subtask) {
+            Some(end) => end.stopped && matches!(end.outcome, Outcome::NotLaunched { .. }),
+            None => false,
+        };
+        let mut launched = self.live.all_running();
+        launched.retain(|running| {
+            is_selected(running.placement.node_share) && !has_never_started(running.subtask)
+        });
+        launched
     }
 
     /// The number of attempts that run, or were launched before the scheduler's restart and may run.

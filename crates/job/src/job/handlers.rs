@@ -238,7 +238,7 @@ impl Job {
     /// Whether reports about this attempt count: it runs, or may have run since before the scheduler's
     /// restart.
     pub fn accepts_reports_of(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.is_running(subtask, attempt) && !self.has_ended_in_gang(subtask)
+        self.is_running(subtask, attempt) && self.end_in_gang(subtask).is_none()
             || self.is_unreported(subtask, attempt)
                 && self.durable.subtasks[subtask.index()].phase == super::SubtaskPhase::Computing
     }

@@ -21,7 +21,7 @@ impl JobPart {
 
     fn of_subtask(id: u64, job: &Job, subtask: SubtaskId) -> Option<Self> {
         let running = job.running(subtask)?;
-        if job.has_ended_in_gang(subtask) {
+        if job.end_in_gang(subtask).is_some() {
             return None;
         }
         let own = if job.spec().is_gang() { None } else { Some(subtask) };

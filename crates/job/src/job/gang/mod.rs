@@ -363,8 +363,9 @@ impl Job {
         self.gang_attempt().is_some_and(|gang_attempt| !gang_attempt.ends.is_empty())
     }
 
-    pub(crate) fn has_ended_in_gang(&self, subtask: SubtaskId) -> bool {
-        self.gang_attempt().is_some_and(|gang_attempt| gang_attempt.ends.contains_key(&subtask))
+    /// The reported end of a subtask whose gang has not ended as a whole.
+    pub(crate) fn end_in_gang(&self, subtask: SubtaskId) -> Option<&JobAttemptEnd> {
+        self.gang_attempt()?.ends.get(&subtask)
     }
 
     fn gang_attempt(&self) -> Option<&GangAttempt> {
