@@ -16,6 +16,7 @@ use dc_model::wire::FromStarter;
 use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
+const SIGKILL: u8 = 9;
 const SIGTERM: u8 = 15;
 /// SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL and SIGSEGV. Users send the other signals to end a step on purpose.
 const KILLING_SIGNALS: [u8; 6] = [4, 6, 7, 8, 9, 11];
@@ -32,6 +33,16 @@ pub(crate) struct DeferredScriptEnds {
     /// only those whose steps it has changed.
     waiting_for_step: BTreeMap<JobId, (JobId, SubtaskId)>,
     ends_to_check: BTreeSet<(JobId, SubtaskId)>,
+    /// The ends of killed tasks, by step and task, that wait until a restarted scheduler has heard of their script.
+    /// Whether a step was stopped for its script's end is not in the journal.
+    killed_tasks: BTreeMap<(JobId, SubtaskId), ReportedEnd>,
+}
+
+#[derive(Clone, Debug)]
+struct ReportedEnd {
+    node: NodeId,
+    received: Tick,
+    report: FromStarter,
 }
 
 /// The running steps for which the end of a script or task waits.
@@ -45,9 +56,7 @@ enum AwaitedSteps {
 
 #[derive(Clone, Debug)]
 struct DeferredScriptEnd {
-    node: NodeId,
-    received: Tick,
-    report: FromStarter,
+    reported: ReportedEnd,
     awaited: AwaitedSteps,
 }
 
@@ -98,8 +107,8 @@ impl DeferredScriptEnds {
         if !is_current {
             return Vec::new();
         }
-        let end = DeferredScriptEnd { node, received: now, report: report.clone(), awaited };
-        self.ends.insert((id, subtask), end);
+        let reported = ReportedEnd { node, received: now, report: report.clone() };
+        self.ends.insert((id, subtask), DeferredScriptEnd { reported, awaited });
         for &step in &steps {
             self.waiting_for_step.insert(step, (id, subtask));
         }
@@ -109,6 +118,44 @@ impl DeferredScriptEnds {
             why: format!("its script {id} has ended"),
         };
         steps.into_iter().map(stop).collect()
+    }
+
+    /// Defers the end of a killed task of a stopped step while its script may have ended unnoticed, so that
+    /// [`Self::on_task_killed`] decides the same whichever node reports first. Returns whether the end is deferred.
+    pub(crate) fn defer_killed_task(
+        &mut self,
+        tables: &Tables,
+        now: Tick,
+        node: NodeId,
+        step: JobId,
+        report: &FromStarter,
+    ) -> bool {
+        let FromStarter::Ended { subtask, stopped: true, outcome: Outcome::Signalled(SIGKILL), .. } = *report
+        else {
+            return false;
+        };
+        if !self.is_script_unheard(tables, step) || !tables.jobs().is_being_stopped(step) {
+            return false;
+        }
+        self.killed_tasks
+            .insert((step, subtask), ReportedEnd { node, received: now, report: report.clone() });
+        true
+    }
+
+    /// Whether a restarted scheduler is yet to learn if the script of a step runs or has ended.
+    fn is_script_unheard(&self, tables: &Tables, step: JobId) -> bool {
+        let jobs = tables.jobs();
+        let Some((run, ..)) = jobs.step_request_of(step) else { return false };
+        let Some((subtask, attempt)) = jobs.current_script_run(run.job, run.task) else { return false };
+        let Some(script) = jobs.decoded_job(run.job) else { return false };
+        script.is_unreported(subtask, attempt) && !self.ends.contains_key(&(run.job, subtask))
+    }
+
+    /// Takes the next end of a killed task whose script has been heard of, with its step.
+    fn take_due_killed_task(&mut self, tables: &Tables) -> Option<(JobId, ReportedEnd)> {
+        let key = *self.killed_tasks.keys().find(|(step, _)| !self.is_script_unheard(tables, *step))?;
+        let (step, _) = key;
+        Some((step, self.killed_tasks.remove(&key)?))
     }
 
     pub(super) fn on_job_changed(&mut self, id: JobId) {
@@ -140,7 +187,7 @@ impl DeferredScriptEnds {
     /// that have finished would run again.
     fn on_node_failing(&mut self, node: NodeId) {
         for (&script, end) in &mut self.ends {
-            if end.node == node {
+            if end.reported.node == node {
                 end.awaited = AwaitedSteps::AtRisk;
                 self.ends_to_check.insert(script);
             }
@@ -148,12 +195,12 @@ impl DeferredScriptEnds {
     }
 
     /// The next deferred end whose steps are over.
-    fn next_due_end(&mut self, tables: &Tables) -> Option<((JobId, SubtaskId), DeferredScriptEnd)> {
+    fn next_due_end(&mut self, tables: &Tables) -> Option<((JobId, SubtaskId), ReportedEnd)> {
         while let Some((id, subtask)) = self.ends_to_check.pop_first() {
             let Some(end) = self.ends.get(&(id, subtask)) else { continue };
-            let steps = tables.allocations().steps_before_end(id, subtask, end.node, end.awaited);
+            let steps = tables.allocations().steps_before_end(id, subtask, end.reported.node, end.awaited);
             if steps.is_empty() {
-                return Some(((id, subtask), end.clone()));
+                return Some(((id, subtask), end.reported.clone()));
             }
             for step in steps {
                 self.waiting_for_step.insert(step, (id, subtask));
@@ -167,7 +214,8 @@ impl DeferredScriptEnds {
         if matches!(tables.jobs().decoded_job(id), Some(job) if job.has_unrecorded_ends()) {
             return true;
         }
-        !self.ends.is_empty() && self.has_end_of(id, None)
+        let mut killed = self.killed_tasks.range((id, SubtaskId(0))..=(id, SubtaskId(u32::MAX)));
+        killed.next().is_some() || !self.ends.is_empty() && self.has_end_of(id, None)
     }
 
     /// Whether a script, or one of these tasks of it, has ended and waits for its steps.
@@ -403,15 +451,23 @@ impl Cluster {
         if let Some(node) = failing {
             self.deferred_ends.on_node_failing(node);
         }
+        while let Some((step, end)) = self.deferred_ends.take_due_killed_task(&self.tables) {
+            self.apply_deferred_end(now, step, end, out);
+            self.acknowledge_gang_reports(step, out);
+        }
         while let Some(((id, subtask), end)) = self.deferred_ends.next_due_end(&self.tables) {
-            let report = end.report.with_added_age(now.saturating_sub(end.received));
-            if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
-                out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
-            }
-            self.apply_starter_report(now, end.node, id, report, out);
+            self.apply_deferred_end(now, id, end, out);
             // The report is acknowledged only once it is no longer deferred.
             self.deferred_ends.remove(id, subtask);
             self.acknowledge_gang_reports(id, out);
         }
+    }
+
+    fn apply_deferred_end(&mut self, now: Tick, id: JobId, end: ReportedEnd, out: &mut Vec<ClusterAction>) {
+        let report = end.report.with_added_age(now.saturating_sub(end.received));
+        if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
+            out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
+        }
+        self.apply_starter_report(now, end.node, id, report, out);
     }
 }

@@ -26,7 +26,8 @@ impl Cluster {
         let id = self.tables.durable.job_by_uuid.get(&uuid).copied();
         if let Some(id) = id {
             let stops = self.deferred_ends.defer_script_end(&self.tables, now, node, id, &report);
-            if stops.is_empty() {
+            if stops.is_empty() && !self.deferred_ends.defer_killed_task(&self.tables, now, node, id, &report)
+            {
                 self.apply_starter_report(now, node, id, report, out);
             }
             self.perform(now, stops, out);
