@@ -1,7 +1,7 @@
 //! When occupancies end, and what is kept from other jobs until then.
 
 use super::table::OccupancyKey;
-use crate::cluster::occupancy::begin;
+use crate::cluster::occupancy::{begin, listing};
 use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_job::cost::mul_div;
@@ -210,6 +210,10 @@ fn forget_occupancy(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Cluste
     let live = tables.occupancies.remove(key)?;
     if let Some(live_node) = tables.nodes.live_mut(node) {
         live_node.cores.release(&live.kept.cores, live.kept.mem_bytes);
+    }
+    if !live.is_known_to_node && tables.occupancies.is_tracked(node) {
+        // This occupancy had no hooks, so it has not outlasted an earlier one of the same cores.
+        listing::keep_for_due_epilogs(tables, node);
     }
     tables.update_free_node(node);
     tables.pass.request_pass();

@@ -36,6 +36,19 @@ fn keep_free_part(tables: &mut Tables, key: OccupancyKey) {
     live.kept.mem_bytes += mem_bytes;
 }
 
+/// Takes the free resources of a node that belong to an occupancy whose epilog is yet to end.
+pub(super) fn keep_for_due_epilogs(tables: &mut Tables, node: NodeId) {
+    let mut due = Vec::new();
+    for (key, live) in tables.occupancies.on_node(node) {
+        if live.has_left && live.is_known_to_node {
+            due.push(key);
+        }
+    }
+    for key in due {
+        keep_free_part(tables, key);
+    }
+}
+
 /// Ends the listed occupancies whose job is unknown, or has a newer one on the node.
 fn end_outdated_occupancies(tables: &mut Tables, listed: &[OccupancyKey]) {
     for &key in listed {
