@@ -8,6 +8,7 @@ use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{Admission, Allocations, JobId, JobSubmission, Jobs, NodeId, Nodes, Tables};
 use dc_job::node_pool::NodeCorePool;
+use dc_model::cluster::control::RebootStage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The base time limit of a gather job, in ns. A second is added for every [`GATHER_BYTES_PER_S_MIN`] bytes of results.
@@ -155,6 +156,9 @@ impl Admission<'_> {
             Some(node) if nodes.is_node_ready(node) => node,
             _ => return Err("does not answer"),
         };
+        if let Some(RebootStage::Rebooting(_)) = nodes.reboot_stage(node) {
+            return Err("is being rebooted");
+        }
         if nodes.is_exclusive_to_other(of, node) {
             return Err("runs an exclusive job");
         }

@@ -177,7 +177,7 @@ impl Nodes<'_> {
         if self.is_node_usable(id) {
             return true;
         }
-        if !self.is_node_ready(id) {
+        if !self.is_node_ready(id) || matches!(self.reboot_stage(id), Some(RebootStage::Rebooting(_))) {
             return false;
         }
         let jobs = self.tables.jobs();
