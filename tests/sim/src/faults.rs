@@ -274,6 +274,7 @@ impl ClusterSimulation {
 
     fn kill_scheduler(&mut self) {
         let Some(scheduler) = self.scheduler.take() else { return };
+        self.last_scheduler_stop = self.queue.now;
         if self.planted_bug == PlantedClusterBug::Nothing
             && let Err(violation) = self.disk.check_replay(&scheduler.cluster, self.config)
         {
@@ -294,6 +295,7 @@ impl ClusterSimulation {
         if self.scheduler.take().is_none() {
             return;
         }
+        self.last_scheduler_stop = self.queue.now;
         self.log_fault("handovers", self.disk.records.len());
         self.disk.make_durable(self.disk.records.len(), &mut self.checker);
         self.close_links(false);

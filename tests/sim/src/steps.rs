@@ -163,7 +163,7 @@ impl ClusterSimulation {
     /// Whether a node of the script was lost, or a fault has hit a task of its steps.
     pub fn has_fault_hit_steps(&self, script: SimAttemptKey) -> bool {
         let mut tasks = self.slurm_steps(script).flat_map(|(step, _)| self.checker.attempts_of_job(step));
-        // Nobody knows whether a launch had arrived: after a reboot, after two leases and several schedulers, or while
+        // Nobody knows whether a launch had arrived: after a reboot, after two leases and a restart, or while
         // a wrong clock hides the time of the node's boot.
         let is_time_guessed =
             self.scheduler.as_ref().is_some_and(|it| it.cluster.jobs().is_outage_length_estimated());
@@ -175,7 +175,9 @@ impl ClusterSimulation {
             // After a pause only a step's submission is known to precede its launch.
             let has_rebooted =
                 booted > 0 && (booted + LEASE > task.ordered_at || starts > 0 && booted > began);
-            let is_old = starts > 1 && self.queue.now > task.ordered_at + 2 * LEASE;
+            // A single restart is enough if the scheduler before it has extended the lease of the task's silent node.
+            let last_contact = if starts > 1 { self.queue.now } else { self.last_scheduler_stop };
+            let is_old = starts > 0 && last_contact > task.ordered_at + 2 * LEASE;
             !task.has_started && (has_rebooted || is_old || is_time_guessed)
         };
         self.checker.attempts.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)

@@ -30,6 +30,15 @@ impl ClusterSimulation {
         if let Some((when, other)) = self.jobs[at].dependency {
             let Some(job) = self.jobs[other].id else { return };
             self.jobs[at].request.waits.after = vec![After::new(when, job)];
+            // A wrong clock that no node could correct makes an end look hours old. The job is then forgotten, and its
+            // user does without the dependency.
+            if self.faults.wrong_clocks > 0
+                && self.jobs[at].submitted.is_some()
+                && self.job_id_of(other).is_none()
+            {
+                self.jobs[at].dependency = None;
+                self.jobs[at].request.waits.after.clear();
+            }
         }
         if let Some((script, ..)) = self.jobs[at].parent_run {
             let mut starters = self
