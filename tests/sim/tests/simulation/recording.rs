@@ -15,7 +15,7 @@ const SAMPLED_SEEDS_OF_A_KIND: u64 = 1;
 
 const PLAIN: SimFeatures = SimFeatures::NONE;
 
-const KINDS: [(&str, FaultRates); 25] = [
+const KINDS: [(&str, FaultRates); 26] = [
     ("no-faults", FaultRates::NONE.with(PLAIN)),
     ("outages", FaultRates::OUTAGES.with(PLAIN)),
     ("restarts", FaultRates::RESTARTS.with(PLAIN)),
@@ -40,6 +40,7 @@ const KINDS: [(&str, FaultRates); 25] = [
     ("clients-faults", FaultRates::ALL.with(CLIENTS)),
     ("features", FaultRates::NONE.with(SimFeatures::ALL)),
     ("features-outages", FaultRates::OUTAGES.with(SimFeatures::ALL)),
+    ("features-restarts", FaultRates::RESTARTS.with(SimFeatures::ALL)),
     ("everything", EVERYTHING),
 ];
 
@@ -158,6 +159,16 @@ fn seeds_of_mended_bugs_pass() {
         ("hooks-faults", 4_100_298, "the CPUs that a step keeps for an ended array wait for the epilog"),
         ("hooks-faults", 310_558, "a script whose launch and starter are lost leaves no dcrun behind"),
         ("operators-outages", 28, "a node is not rebooted while it keeps the ends of a gang's ranks"),
+        ("preemption-faults", 19_701_612, "a rank whose core a crash has given back displaces no other rank"),
+        ("all-faults", 20_100_305, "a rank that never started is not lost when its node registers again"),
+        (
+            "memory-faults",
+            20_101_820,
+            "a script has lost its step whichever node reports first after a restart",
+        ),
+        ("features-restarts", 19_901_984, "cores wait for an epilog although a crash has lost the requeue"),
+        ("everything", 30_001_368, "a gather does not start on a node that has been ordered to reboot"),
+        ("everything", 31_001_321, "a gather does not start again on such a node"),
     ];
     for (kind, seed, promise) in mended {
         let (_, faults) = KINDS.into_iter().find(|(name, _)| *name == kind).unwrap();
