@@ -130,7 +130,8 @@ impl HeldLaunches {
         action: ClusterAction,
     ) {
         let (subtask, _) = attempt;
-        if !effects.occupancies.is_empty() || effects.jobs().task_suspended_since(job, subtask).is_some() {
+        let may_have_prolog = !effects.occupancies.is_empty() || effects.occupancies.has_hooks(node);
+        if may_have_prolog || effects.jobs().task_suspended_since(job, subtask).is_some() {
             let occupant = effects.allocations().occupant_of(job, subtask);
             if awaits_prolog(effects, job, occupant, node) {
                 let held = self.orders.entry((occupant, node)).or_default();
@@ -251,12 +252,16 @@ fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> 
     if jobs.is_suspended(job) || is_task_suspended {
         return true;
     }
-    // A node that registers may have listed a failed prolog, which is handled after its lost launches are repeated.
-    if !tables.occupancies.is_tracked(node)
-        && let Some(key) = tables.occupancies.current_on(occupant, node)
-        && matches!(tables.occupancies.get(key), Some(own) if own.has_failed)
-    {
-        return true;
+    // The lost launches of a node that registers are repeated before its occupancies are matched. It may have listed a
+    // failed prolog, or lack the occupancy that a step needs.
+    if !tables.occupancies.is_tracked(node) {
+        let must_wait = match tables.occupancies.current_on(occupant, node) {
+            Some(key) => matches!(tables.occupancies.get(key), Some(own) if own.has_failed),
+            None => tables.occupancies.has_hooks(node) && jobs.step_request_of(job).is_some(),
+        };
+        if must_wait {
+            return true;
+        }
     }
     if job == occupant.job && (jobs.is_script(job) || jobs.is_decoded_gang(job)) {
         return tables.occupancies.current(occupant).any(|(_, live)| live.phase == OccupancyPhase::Prolog);
