@@ -11,14 +11,15 @@ use crate::cluster::scheduling::gang;
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
+use dc_model::cluster::Hold;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::{Attempt, CpuBind, CpuSet, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
 use std::collections::BTreeSet;
 
 pub(super) const SIGKILL: u8 = 9;
 
-/// Repeats the launch of a gang's ranks on a node that the launch never reached. If the gang is being stopped,
-/// these ranks end unstarted instead. Returns `None` unless the launch was lost in this way.
+/// Repeats the launch of a gang's ranks on a node that the launch never reached. If the gang is being stopped or
+/// is held, these ranks end unstarted instead. Returns `None` unless the launch was lost in this way.
 fn repeat_lost_gang_launch(
     tables: &mut Tables,
     now: Tick,
@@ -45,9 +46,15 @@ fn repeat_lost_gang_launch(
     if lost.is_empty() || !lost.iter().all(is_unsent) {
         return None;
     }
-    let Some(nodes) = job.nodes_of_ranks() else {
-        let ends = lost.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
-        return Some(Request::step(id, ends));
+    // A crash can lose the record of the job's start, and its user may then hold it as a job that waits.
+    let entry = tables.jobs().require_entry(id)?;
+    let is_held = entry.started_at.is_none() && entry.resource_request.waits.held != Hold::No;
+    let nodes = match job.nodes_of_ranks() {
+        Some(nodes) if !is_held => nodes,
+        _ => {
+            let ends = lost.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
+            return Some(Request::step(id, ends));
+        }
     };
     let mut events = Vec::new();
     if needs_cores && job.spec().options.is_step {
