@@ -68,6 +68,8 @@ pub struct InvariantChecker {
     /// Node names by node number. A forgotten node comes back under a new number.
     node_names: BTreeMap<NodeId, String>,
     pub jobs_with_failed_prolog: BTreeSet<usize>,
+    /// The jobs of dcrun that were stopped because a fault had hit their script.
+    pub dcruns_of_lost_scripts: BTreeSet<usize>,
     pub gathers: BTreeMap<usize, GatherTrace>,
     pub counts: BTreeMap<&'static str, u32>,
     pub violation: Option<ClusterViolation>,
@@ -244,8 +246,17 @@ impl InvariantChecker {
         }
     }
 
-    /// An attempt is killed if a crash gives its cores back to the allocation that had freed them.
+    /// An attempt is killed if a crash gives its cores back to the allocation that had freed them. The stopped ranks of
+    /// a dcrun run again if the crash takes both its stop and the loss of its script from the journal.
     pub fn on_records_lost(&mut self, lost: &[ClusterRecord]) {
+        for record in lost {
+            if let ClusterRecord::Job { job, record: Record::Stopping { .. } } = record
+                && let Some(&job) = self.job_indices.get(job)
+                && self.dcruns_of_lost_scripts.contains(&job)
+            {
+                self.excuse_attempts(|key, _| key.0 == job);
+            }
+        }
         let frees_cores = |it: &&ClusterRecord| {
             matches!(it, ClusterRecord::AllocationEnded { .. } | ClusterRecord::Requeued { .. })
         };
@@ -299,6 +310,11 @@ impl InvariantChecker {
             }
             _ => {}
         }
+    }
+
+    /// Whether the record of an attempt's launch has ever reached the disk.
+    pub fn is_launch_journalled(&self, key: SimAttemptKey) -> bool {
+        self.journalled_nodes.contains_key(&key)
     }
 
     pub fn is_submitted(&self, job: usize) -> bool {

@@ -5,7 +5,7 @@ use crate::checker::{AttemptTrace, InvariantChecker};
 use crate::features::hook_checks;
 use crate::features::moves::SimSaving;
 use crate::random_jobs::{SimJob, random_work};
-use crate::run::{ClusterSimulation, LEASE};
+use crate::run::{ClusterSimulation, LEASE, SECOND};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
 use dc_job::job::SubtaskNeed;
@@ -155,6 +155,12 @@ impl ClusterSimulation {
                 if has_failed || reason == StopReason::TimeLimit || self.jobs[at].request.is_interactive() {
                     self.checker.excuse_attempts(|key, _| key.0 == at);
                 }
+                if self.jobs[at].request.step.is_none()
+                    && let Some(script) = self.jobs[at].parent_run
+                    && self.checker.attempts[&script].is_excused
+                {
+                    self.checker.dcruns_of_lost_scripts.insert(at);
+                }
             }
             _ => {}
         }
@@ -178,7 +184,9 @@ impl ClusterSimulation {
             // A single restart is enough if the scheduler before it has extended the lease of the task's silent node.
             let last_contact = if starts > 1 { self.queue.now } else { self.last_scheduler_stop };
             let is_old = starts > 0 && last_contact > task.ordered_at + 2 * LEASE;
-            !task.has_started && (has_rebooted || is_old || is_time_guessed)
+            // A slow registration makes the first boot look up to a second later.
+            let is_early = booted == 0 && began < SECOND;
+            !task.has_started && (has_rebooted || is_early || is_old || is_time_guessed)
         };
         self.checker.attempts.get(&script).is_some_and(|run| run.has_lost_node || run.is_excused)
             || tasks.any(|(_, task)| task.is_excused || task.has_failed_to_start || is_in_doubt(task))

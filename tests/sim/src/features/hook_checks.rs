@@ -53,7 +53,10 @@ pub fn check_start(
     let number = entry.record.occupancy.number;
     let job = &jobs[key.0];
     if job.work.kind.is_script() && !job.has_movable_placeholder() {
-        let is_used = checker.attempts_of_job(key.0).any(|(_, run)| run.occupancy == Some(number));
+        // No scheduler knows of a run whose launch a crash has taken from the journal, if its node has lost it too.
+        let is_used = checker.attempts_of_job(key.0).any(|(earlier, run)| {
+            run.occupancy == Some(number) && (checker.is_launch_journalled(*earlier) || !run.is_excused)
+        });
         checker.require(!is_used, ClusterViolation::PrologShared(key));
         checker.attempt_mut(key).occupancy = Some(number);
     }

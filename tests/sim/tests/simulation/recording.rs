@@ -169,6 +169,8 @@ fn seeds_of_mended_bugs_pass() {
         ("features-restarts", 19_901_984, "cores wait for an epilog although a crash has lost the requeue"),
         ("everything", 30_001_368, "a gather does not start on a node that has been ordered to reboot"),
         ("everything", 31_001_321, "a gather does not start again on such a node"),
+        ("hooks-faults", 33_005_756, "the repeated launch of a step waits for a prolog that has not begun"),
+        ("moves-faults", 33_003_121, "a lost launch is not repeated for a job that has been held"),
     ];
     for (kind, seed, promise) in mended {
         let (_, faults) = KINDS.into_iter().find(|(name, _)| *name == kind).unwrap();
