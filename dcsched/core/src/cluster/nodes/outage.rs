@@ -89,7 +89,8 @@ impl JobDowntimes {
     pub(crate) fn is_run_time_uncertain(&self, tables: &Tables, now: Tick, id: JobId) -> bool {
         tables.jobs().is_outage_length_estimated()
             || tables.jobs().is_suspended(id)
-            || self.has_stall(id)
+            // A gather gets no credit for a stall, because only its time limit ends its wait for a lost node.
+            || self.has_stall(id) && !tables.allocations().is_gather(id)
             || tables.nodes().is_awaiting_node_reports(now, id)
     }
 }
