@@ -303,6 +303,18 @@ fn give_up_further_node(tables: &mut Tables, run: RunId, node: NodeId, out: &mut
     }
 }
 
+/// The steps and dcruns of a script or task that have cores on a node. Their launches may not be ordered yet.
+fn inner_jobs_on(tables: &Tables, run: RunId, node: NodeId) -> Vec<JobId> {
+    let mut found = Vec::new();
+    let Some(allocation) = tables.allocations().of_run(run) else { return found };
+    for &id in allocation.jobs() {
+        if id != run.job && tables.jobs().cores_on(id, node) > 0 {
+            found.push(id);
+        }
+    }
+    found
+}
+
 impl Cluster {
     /// Whether a launch of a job, or of this subtask of it, waits for a prolog.
     #[must_use]
@@ -323,7 +335,8 @@ impl Cluster {
     ) {
         let id = occupant.job;
         let is_script = self.tables.jobs().is_script(id);
-        let (scripts, others) = self.held_launches.drop_for_failed_prolog(occupant, node, is_script);
+        let (scripts, mut others) = self.held_launches.drop_for_failed_prolog(occupant, node, is_script);
+        others.extend(inner_jobs_on(&self.tables, occupant, node));
         // The ranks of a gang on other nodes are stopped by the loss of this one.
         self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         for other in others {
