@@ -68,8 +68,8 @@ pub struct InvariantChecker {
     /// Node names by node number. A forgotten node comes back under a new number.
     node_names: BTreeMap<NodeId, String>,
     pub jobs_with_failed_prolog: BTreeSet<usize>,
-    /// The jobs of dcrun that were stopped because a fault had hit their script.
-    pub dcruns_of_lost_scripts: BTreeSet<usize>,
+    /// The run of a script for each of its steps that the scheduler has stopped.
+    pub scripts_of_stopped_steps: BTreeMap<usize, SimAttemptKey>,
     pub gathers: BTreeMap<usize, GatherTrace>,
     pub counts: BTreeMap<&'static str, u32>,
     pub violation: Option<ClusterViolation>,
@@ -246,15 +246,13 @@ impl InvariantChecker {
         }
     }
 
-    /// An attempt is killed if a crash gives its cores back to the allocation that had freed them. The stopped ranks of
-    /// a dcrun run again if the crash takes both its stop and the loss of its script from the journal.
+    /// An attempt is killed if a crash gives its cores back to the allocation that had freed them.
     pub fn on_records_lost(&mut self, lost: &[ClusterRecord]) {
         for record in lost {
             if let ClusterRecord::Job { job, record: Record::Stopping { .. } } = record
                 && let Some(&job) = self.job_indices.get(job)
-                && self.dcruns_of_lost_scripts.contains(&job)
             {
-                self.excuse_attempts(|key, _| key.0 == job);
+                self.on_stop_lost(job);
             }
         }
         let frees_cores = |it: &&ClusterRecord| {
@@ -267,6 +265,17 @@ impl InvariantChecker {
                 let run = self.attempt_mut((job, *subtask, *attempt));
                 (run.is_excused, run.has_lost_cores) = (true, true);
             }
+        }
+    }
+
+    /// Notes that a crash has lost the stop of a job. If that is the step of a script that was lost or being stopped, its
+    /// ranks may run again. A script that was being stopped may run again too, since nobody knows what its step has done.
+    fn on_stop_lost(&mut self, job: usize) {
+        let Some(&script) = self.scripts_of_stopped_steps.get(&job) else { return };
+        let run = self.attempt_mut(script);
+        run.is_stopped_for_step |= run.is_preempted;
+        if run.is_excused {
+            self.excuse_attempts(|key, _| key.0 == job);
         }
     }
 

@@ -155,11 +155,8 @@ impl ClusterSimulation {
                 if has_failed || reason == StopReason::TimeLimit || self.jobs[at].request.is_interactive() {
                     self.checker.excuse_attempts(|key, _| key.0 == at);
                 }
-                if self.jobs[at].request.step.is_none()
-                    && let Some(script) = self.jobs[at].parent_run
-                    && self.checker.attempts[&script].is_excused
-                {
-                    self.checker.dcruns_of_lost_scripts.insert(at);
+                if let Some(script) = self.jobs[at].parent_run {
+                    self.checker.scripts_of_stopped_steps.insert(at, script);
                 }
             }
             _ => {}

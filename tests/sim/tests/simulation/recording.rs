@@ -171,6 +171,17 @@ fn seeds_of_mended_bugs_pass() {
         ("everything", 31_001_321, "a gather does not start again on such a node"),
         ("hooks-faults", 33_005_756, "the repeated launch of a step waits for a prolog that has not begun"),
         ("moves-faults", 33_003_121, "a lost launch is not repeated for a job that has been held"),
+        (
+            "features-outages",
+            35_003_706,
+            "a step does not run again after a crash has kept a part of its end",
+        ),
+        ("clients-faults", 34_000_204, "a gather that waits for a forgotten node reaches its time limit"),
+        (
+            "hooks-faults",
+            34_001_193,
+            "a dcrun in a task does not start on a new node whose prolog has failed",
+        ),
     ];
     for (kind, seed, promise) in mended {
         let (_, faults) = KINDS.into_iter().find(|(name, _)| *name == kind).unwrap();
