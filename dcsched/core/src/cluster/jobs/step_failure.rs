@@ -45,6 +45,17 @@ struct ReportedEnd {
     report: FromStarter,
 }
 
+impl ReportedEnd {
+    /// Returns the report, aged by its wait, and gives the accounting its measurements.
+    fn release(self, now: Tick, out: &mut Vec<ClusterAction>) -> FromStarter {
+        let report = self.report.with_added_age(now.saturating_sub(self.received));
+        if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
+            out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
+        }
+        report
+    }
+}
+
 /// The running steps for which the end of a script or task waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AwaitedSteps {
@@ -452,22 +463,18 @@ impl Cluster {
             self.deferred_ends.on_node_failing(node);
         }
         while let Some((step, end)) = self.deferred_ends.take_due_killed_task(&self.tables) {
-            self.apply_deferred_end(now, step, end, out);
+            let node = end.node;
+            let report = end.release(now, out);
+            self.apply_starter_report(now, node, step, report, out);
             self.acknowledge_gang_reports(step, out);
         }
         while let Some(((id, subtask), end)) = self.deferred_ends.next_due_end(&self.tables) {
-            self.apply_deferred_end(now, id, end, out);
+            let node = end.node;
+            let report = end.release(now, out);
+            self.apply_starter_report(now, node, id, report, out);
             // The report is acknowledged only once it is no longer deferred.
             self.deferred_ends.remove(id, subtask);
             self.acknowledge_gang_reports(id, out);
         }
-    }
-
-    fn apply_deferred_end(&mut self, now: Tick, id: JobId, end: ReportedEnd, out: &mut Vec<ClusterAction>) {
-        let report = end.report.with_added_age(now.saturating_sub(end.received));
-        if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
-            out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
-        }
-        self.apply_starter_report(now, end.node, id, report, out);
     }
 }
