@@ -5,6 +5,7 @@ use super::{assert_refused, cluster_spec, load, other_heads, read, run_job, sh, 
 use dc_integration::FailoverCluster;
 use dc_integration::cluster::EtcdCluster;
 use dc_integration::hosts::HostProcess;
+use dc_integration::wait::{DEADLINE, within};
 
 /// Starts dcsched on a head with a changed dc.toml.
 fn start_with(heads: &FailoverCluster, head: usize, change: impl Fn(String) -> String) -> HostProcess {
@@ -17,7 +18,10 @@ fn start_with(heads: &FailoverCluster, head: usize, change: impl Fn(String) -> S
 /// Waits for a line with these words; dcsched may end, or keep trying. It must not have led.
 #[track_caller]
 fn assert_complains(dcsched: &HostProcess, words: &str) {
-    println!("{}", dcsched.wait_for_stderr(words));
+    // The case is ignored, because dcsched quotes etcd's alert `BadCertificate` if that arrives before the close.
+    let has_said = || dcsched.stderr_text().to_lowercase().contains(&words.to_lowercase()).then_some(());
+    assert!(within(DEADLINE, has_said).is_some(), "no {words:?}: {}", dcsched.diagnostics());
+    println!("{}", dcsched.stderr_text());
     dcsched.kill();
     assert!(
         !dcsched.stderr_text().contains("takes over") && !dcsched.stderr_text().contains("follows"),
