@@ -467,6 +467,9 @@ impl Job {
             let subtasks = gang_attempt.first_lost.into_iter().chain(gang_attempt.ends.keys().copied());
             self.fail_gang_if_protected(subtasks, why, out).inspect(|_| may_continue = false)
         });
+        if may_continue {
+            self.stop_if_step(out);
+        }
         for subtask in gang_attempt.ends.into_keys().filter(|subtask| Some(*subtask) != first_failed) {
             // If the launch is not in the journal it is unknown whether the subtask was launched.
             let is_granted = self.durable.subtasks[subtask.index()].phase == super::SubtaskPhase::Granted;
@@ -478,10 +481,10 @@ impl Job {
             // No rank of a gang can continue alone, with --keep-going or without.
             self.on_stop(StopReason::SubtaskFailed, out);
         }
-        self.stop_if_step(out);
     }
 
-    /// Stops the job if it is a step, since a step has only one attempt.
+    /// Stops the job if it is a step, since a step has only one attempt. Call it before the step's tasks are given up:
+    /// a crash may keep only the first records, and tasks that wait in a running job would be launched again.
     pub(super) fn stop_if_step(&mut self, out: &mut Vec<JobAction>) {
         if self.spec.options.is_step {
             self.on_stop(StopReason::Error, out);
@@ -495,6 +498,9 @@ impl Job {
         let mut subtasks: Vec<SubtaskId> = lists.into_iter().flatten().collect();
         subtasks.sort_unstable();
         let failed = self.fail_gang_if_protected(subtasks.iter().copied(), why, out);
+        if failed.is_none() {
+            self.stop_if_step(out);
+        }
         for subtask in subtasks.into_iter().filter(|subtask| Some(*subtask) != failed) {
             let attempt = gang_attempt.attempt;
             // If the launch is not in the journal it is unknown whether the subtask was launched.
@@ -506,7 +512,6 @@ impl Job {
         if failed.is_some() {
             self.on_stop(StopReason::SubtaskFailed, out);
         }
-        self.stop_if_step(out);
     }
 
     /// Ends the gang's attempt and frees its cores.

@@ -175,9 +175,7 @@ impl Job {
                 self.live.unreported.insert(subtask, node, None);
             }
         } else {
-            // A crash has kept only the first records of an abandoned attempt.
             self.restart_gang(out);
-            self.stop_if_step(out);
         }
         true
     }
