@@ -43,14 +43,18 @@ impl Nodes<'_> {
         }
     }
 
-    /// Whether the journal still has ranks of an MPI job on a lost node, because the job's other ranks have not ended.
-    /// A restarted scheduler would launch them again if the node came back without their files.
+    /// Whether the journal still has ranks of an MPI job on a lost node, because the job's other ranks have not ended
+    /// or are yet to be reported. A restarted scheduler would launch them again if the node came back without their files.
     fn has_ending_gang(self, node: NodeId) -> bool {
+        let awaits_reports = !self.tables.nodes.have_all_reported();
         for (_, live) in self.tables.jobs.iter() {
-            if let Some(job) = &live.job
-                && job.has_unrecorded_ends()
+            let Some(job) = &live.job else { continue };
+            if job.has_unrecorded_ends()
                 && job.durable().subtasks.iter().any(|subtask| subtask.node == node.0)
             {
+                return true;
+            }
+            if awaits_reports && job.spec().is_gang() && !job.unreported_attempts_on(node.0).is_empty() {
                 return true;
             }
         }
