@@ -182,6 +182,11 @@ fn seeds_of_mended_bugs_pass() {
             34_001_193,
             "a dcrun in a task does not start on a new node whose prolog has failed",
         ),
+        (
+            "moves-faults",
+            32_004_464,
+            "another machine does not take a lost node's name while its gang is unreported",
+        ),
     ];
     for (kind, seed, promise) in mended {
         let (_, faults) = KINDS.into_iter().find(|(name, _)| *name == kind).unwrap();
