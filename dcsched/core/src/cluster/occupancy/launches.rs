@@ -183,7 +183,11 @@ impl HeldLaunches {
                 && let Some(first) = held.first()
                 && awaits_prolog(effects, first.job, occupant, node)
             {
-                continue;
+                // A script that has lost a node is withdrawn at once, before another node can replace that one.
+                let is_void = first.job == occupant.job && has_lost_node_in_prolog(effects, occupant);
+                if !is_void || is_suspended(effects, first.job, occupant) {
+                    continue;
+                }
             }
             for order in self.orders.remove(&key).unwrap_or_default() {
                 let (subtask, attempt) = order.attempt;
@@ -243,13 +247,19 @@ impl Nodes<'_> {
     }
 }
 
-/// A job that was suspended during its prolog stays unlaunched.
-fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> bool {
+/// Whether a job, or the task in which it runs, is suspended.
+fn is_suspended(tables: &Tables, job: JobId, occupant: RunId) -> bool {
     let jobs = tables.jobs();
     let subtask = occupant.task.and_then(|index| jobs.decoded_array(occupant.job)?.subtask(index));
     let is_task_suspended =
         matches!(subtask, Some(subtask) if jobs.task_suspended_since(occupant.job, subtask).is_some());
-    if jobs.is_suspended(job) || is_task_suspended {
+    jobs.is_suspended(job) || is_task_suspended
+}
+
+/// A job that was suspended during its prolog stays unlaunched.
+fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> bool {
+    let jobs = tables.jobs();
+    if is_suspended(tables, job, occupant) {
         return true;
     }
     // The lost launches of a node that registers are repeated before its occupancies are matched. It may have listed a
