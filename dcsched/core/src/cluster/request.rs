@@ -51,6 +51,8 @@ pub(crate) enum Request {
     UpdateTimeLimit(JobId),
     HoldBackIfWaiting(JobId),
     RecheckHeldJob(JobId),
+    /// Lets go on what has waited for the epilog of this job on a node.
+    OccupancyOver(JobId),
     RecheckBlockedTasks(JobId),
     /// Any later end of the running attempt of a script or task counts as a stop.
     RecordStopKnown(Target),
@@ -143,6 +145,7 @@ impl Cluster {
             }
             Request::UpdateTimeLimit(job) => self.tables.set_time_limit_deadline(now, job),
             Request::HoldBackIfWaiting(job) => _ = self.hold_back_if_waiting(job),
+            Request::OccupancyOver(job) => self.dependencies.on_occupancy_over(&self.tables, job),
             Request::RecheckHeldJob(job) => self.dependencies.recheck_held_job(&self.tables, job),
             Request::RecordStopKnown(Target { job, subtask }) => {
                 crate::cluster::preemption::stop_notes::record_stop_known(

@@ -4,7 +4,7 @@
 
 use super::dependencies::{DependencyTracker, has_no_pending_task};
 use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, RunId, Tables};
 use dc_job::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
 use dc_model::cluster::{After, ClusterRecord, When};
 use dc_model::job::Array;
@@ -18,6 +18,12 @@ pub(super) struct AftercorrTracker {
     dependents: BTreeMap<JobId, BTreeSet<JobId>>,
     /// Arrays to check again: the task with this index, or all tasks.
     to_check: BTreeSet<(JobId, Option<u32>)>,
+}
+
+impl AftercorrTracker {
+    pub fn recheck_task(&mut self, array: JobId, index: u32) {
+        self.to_check.insert((array, Some(index)));
+    }
 }
 
 /// What an `aftercorr` dependency means for one task. Of several dependencies the greatest value counts.
@@ -115,6 +121,25 @@ impl DependencyTracker {
 
     fn next_tasks_to_check(&mut self) -> Option<(JobId, Option<u32>)> {
         self.aftercorr.to_check.pop_first()
+    }
+
+    /// Keeps those tasks of an array waiting whose counterparts have succeeded, but are yet to end their epilogs.
+    fn wait_for_epilogs(&mut self, tables: &Tables, id: JobId, tasks: &mut TasksByVerdict) {
+        if tables.occupancies.is_empty() {
+            return;
+        }
+        let Some(array) = tables.jobs().decoded_array(id) else { return };
+        for subtask in std::mem::take(&mut tasks.running) {
+            let index = array.index(subtask);
+            let task = RunId::new(id, index);
+            for after in aftercorr_dependencies(tables.jobs(), id) {
+                self.epilog_waits.add(tables, task, RunId::new(after.job, index));
+            }
+            match self.epilog_waits.awaited_by(task) {
+                Some(_) => tasks.waiting.push(subtask),
+                None => tasks.running.push(subtask),
+            }
+        }
     }
 
     /// Watches the jobs whose tasks an array waits for. The wait for a job that has failed is not over, because the
@@ -265,7 +290,8 @@ impl Cluster {
     pub(crate) fn resolve_aftercorr(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((id, index)) = self.dependencies.next_tasks_to_check() {
             self.ensure_job_decoded(now, id, out);
-            let Some(tasks) = tasks_by_verdict(self.tables.jobs(), id, index) else { continue };
+            let Some(mut tasks) = tasks_by_verdict(self.tables.jobs(), id, index) else { continue };
+            self.dependencies.wait_for_epilogs(&self.tables, id, &mut tasks);
             let events = [
                 JobEvent::Block { subtasks: tasks.running, is_blocked: false },
                 JobEvent::Block { subtasks: tasks.waiting, is_blocked: true },

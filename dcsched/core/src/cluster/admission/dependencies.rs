@@ -6,9 +6,10 @@
 
 use super::aftercorr;
 use super::aftercorr::AftercorrTracker;
+use super::epilog_waits::EpilogWaits;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, Jobs, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, Jobs, RunId, Tables};
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
@@ -42,6 +43,7 @@ pub(crate) struct DependencyTracker {
     /// When the dependencies were last checked.
     checked_at: Tick,
     pub(super) aftercorr: AftercorrTracker,
+    pub(super) epilog_waits: EpilogWaits,
 }
 
 /// Whether a dependency on another job is met.
@@ -98,6 +100,22 @@ impl DependencyTracker {
         if tables.jobs().is_held_back(id) {
             self.to_check.insert(id);
         }
+    }
+
+    /// Queues checks of a job whose occupancy of a node is over, and of the jobs and tasks that have waited for that.
+    pub(crate) fn on_occupancy_over(&mut self, tables: &Tables, id: JobId) {
+        self.recheck_held_job(tables, id);
+        for waiter in self.epilog_waits.take_released(tables, id) {
+            match waiter.task {
+                Some(index) => self.aftercorr.recheck_task(waiter.job, index),
+                None => self.recheck_held_job(tables, waiter.job),
+            }
+        }
+    }
+
+    /// Whether a job waits for the epilog of a job that it depends on.
+    pub(crate) fn awaits_epilog(&self, id: JobId) -> bool {
+        self.epilog_waits.awaited_by(RunId::of_job(id)).is_some()
     }
 
     /// Removes a job from the index of names, before it is renamed or when it ends.
@@ -206,6 +224,9 @@ impl DependencyTracker {
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
                 _ => {
                     effects.commit(ClusterRecord::WaitOver { job: id, after });
+                    if after.when != When::After && !is_over {
+                        self.epilog_waits.add(effects, RunId::of_job(id), RunId::new(after.job, after.task));
+                    }
                     if waits.is_any {
                         return;
                     }
@@ -359,6 +380,12 @@ impl DependencyTracker {
                 count => format!(", and for {count} more"),
             };
             return Some(format!("waits for job {} ({after}){others}", after.target_label()));
+        }
+        if let Some((other, node)) = self.epilog_waits.awaited_by(RunId::of_job(id)) {
+            return Some(format!(
+                "waits for the epilog of job {other} on {}",
+                tables.nodes().node_name(node)
+            ));
         }
         if waits.is_singleton
             && let Some(first) = self.job_before_singleton(tables, id)

@@ -6,6 +6,7 @@ pub(super) mod change;
 pub(super) mod delay_starts;
 pub(super) mod dependencies;
 mod dependency_checks;
+mod epilog_waits;
 mod feasibility;
 mod idle_limits;
 mod idle_nodes;

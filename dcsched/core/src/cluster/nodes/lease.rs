@@ -152,7 +152,7 @@ impl Cluster {
         }
         node_cores::drop_node(&mut self.tables, id);
         for occupant in self.tables.occupancies.finish_listing(id) {
-            self.dependencies.recheck_held_job(&self.tables, occupant.job);
+            self.dependencies.on_occupancy_over(&self.tables, occupant.job);
             self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         }
         for script in self.tables.durable.allocations_on(id) {

@@ -218,5 +218,5 @@ fn forget_occupancy(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Cluste
     tables.update_free_node(node);
     tables.pass.request_pass();
     out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });
-    Some(Request::RecheckHeldJob(live.occupant().job))
+    Some(Request::OccupancyOver(live.occupant().job))
 }

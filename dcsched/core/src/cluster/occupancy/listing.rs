@@ -130,7 +130,7 @@ impl Cluster {
                 self.hold_back_if_waiting(id);
                 self.refresh_job_rules(now, id, out);
             }
-            self.dependencies.recheck_held_job(&self.tables, id);
+            self.dependencies.on_occupancy_over(&self.tables, id);
             self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         }
     }

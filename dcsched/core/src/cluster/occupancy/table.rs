@@ -7,7 +7,7 @@ use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node, and the number of an occupancy there.
-pub(super) type OccupancyKey = (NodeId, u64);
+pub(crate) type OccupancyKey = (NodeId, u64);
 
 /// The cores and memory that a job has given back, which stay taken in the node's pool.
 #[derive(Default, Debug)]
@@ -98,6 +98,18 @@ impl OccupancyTable {
 
     pub fn has_kept_cores(&self, node: NodeId) -> bool {
         self.on_node(node).any(|(_, live)| !live.kept.cores.is_empty())
+    }
+
+    pub fn contains(&self, key: OccupancyKey) -> bool {
+        self.all.contains_key(&key)
+    }
+
+    /// The occupancies of a task, or of a job with all its tasks.
+    pub fn keys_of(&self, run: RunId) -> Vec<OccupancyKey> {
+        let occupants = if run.task.is_some() { run..=run } else { RunId::all_of(run.job) };
+        let first = (*occupants.start(), (NodeId::MIN, 0));
+        let last = (*occupants.end(), (NodeId::MAX, u64::MAX));
+        self.by_occupant.range(first..=last).map(|(_, key)| *key).collect()
     }
 
     /// Time only moves forward, also across restarts, so no earlier scheduler has used the number.
