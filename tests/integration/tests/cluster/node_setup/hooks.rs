@@ -322,6 +322,61 @@ fn requeued_script_waits_for_its_epilog_across_a_restart() {
 }
 
 #[test]
+fn dependents_wait_for_the_epilog() {
+    for (first, dependent) in [
+        ("", "-d afterok:1"),
+        ("", "-d afterany:1"),
+        ("-a 1", "-d afterok:1"),
+        ("-a 1", "-d afterok:1_1"),
+        ("-a 1", "-a 1 -d aftercorr:1"),
+    ] {
+        let mut cluster = OneHostCluster::without_nodes();
+        let epilog = "echo begins >>notes; until [ -e go ]; do sleep 0.05; done; echo ends >>notes";
+        let lines = hook(&cluster, "epilog", epilog);
+        add_node(&mut cluster, "n1", &lines);
+        add_node(&mut cluster, "n2", "");
+        for name in ["n1", "n2"] {
+            wait_for_node_state(&cluster, name, "up");
+        }
+        assert_eq!(sbatch(&cluster, &format!("-H -w n1 {first}"), "true"), Some(0));
+        let submit = |script| sbatch(&cluster, &format!("-w n2 {dependent}"), script);
+        assert_eq!(submit("echo early >>notes"), Some(0));
+        assert_eq!(cluster.run_captured("dcctl", &["release", "1"]).0, 0);
+        wait_for_notes(&cluster, 1);
+        assert_eq!(submit("echo late >>notes"), Some(0));
+        // This job needs all of n2, and comes after the dependents unless they wait.
+        assert_eq!(sbatch(&cluster, "-W -w n2 --exclusive", "echo beside >>notes"), Some(0));
+        fs::write(cluster.path("go"), "").unwrap();
+        let notes = wait_for_notes(&cluster, 5);
+        assert!(notes.starts_with("begins\nbeside\nends\n"), "{dependent}: {notes}");
+    }
+}
+
+#[test]
+fn a_script_that_loses_a_listed_node_in_its_prolog_waits_for_that_node() {
+    for options in ["", "-a 1"] {
+        let mut cluster = OneHostCluster::without_nodes();
+        cluster.kill_dcsched();
+        cluster.configure("lease = \"5s\"");
+        cluster.start_dcsched();
+        let lines = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done");
+        for name in ["n2", "n1", "n3"] {
+            add_node(&mut cluster, name, &lines);
+            wait_for_node_state(&cluster, name, "up");
+        }
+        let options = format!("-N 2 -w n1,n2 {options}");
+        assert_eq!(sbatch(&cluster, &options, "echo $SLURM_JOB_NODELIST >nodes"), Some(0));
+        wait_for_notes(&cluster, 2);
+        cluster.kill("dcd");
+        wait_for_node_state(&cluster, "n2", "lost");
+        fs::write(cluster.path("go"), "").unwrap();
+        cluster.spawn("dcd", &["--name", "n2"]);
+        let nodes = until("the script", || Some(read(&cluster, "nodes")).filter(|text| text.ends_with('\n')));
+        assert_eq!(nodes, "n[1-2]\n", "{options}");
+    }
+}
+
+#[test]
 fn srun_fails_after_a_failed_prolog() {
     let mut cluster = OneHostCluster::without_nodes();
     let lines = hook(&cluster, "prolog", "echo $SLURM_JOB_WORK_DIR >>notes; [ $SLURMD_NODENAME != n2 ]");
