@@ -15,6 +15,8 @@ pub(crate) enum WorkerOutputError {
 }
 
 /// Forwards the complete answers in a worker's output, and its notes to the calling program, to dcrun's dispatcher.
+/// Lines have no numbers, so they are held until the worker has as many as it has items: after a missing line all later
+/// ones would belong to other items.
 pub(crate) fn forward_answers(
     format: ItemFormat,
     id: u32,
@@ -57,8 +59,13 @@ pub(crate) fn forward_answers(
                 return Err(WorkerOutputError::UnexpectedAnswer(first));
             }
             let (_, length) = measure_items(format, output.front(), frame::ANSWER_KIND, first, count);
-            write_frame(to_dispatcher, frame::ANSWERS_KIND, first, output.take(length));
+            let frames =
+                if format == ItemFormat::Lines { &mut process.held.frames } else { &mut *to_dispatcher };
+            write_frame(frames, frame::ANSWERS_KIND, first, output.take(length));
             (left, next) = (left - count, first + count);
+        }
+        if format == ItemFormat::Frames || process.outstanding_count() == 0 {
+            process.held.release(to_dispatcher);
         }
     }
 }

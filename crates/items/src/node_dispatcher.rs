@@ -111,6 +111,8 @@ pub struct NodeDispatcher {
     queue: ItemBatchQueue,
     /// Items that were unanswered at a worker's death.
     suspects: VecDeque<ItemBatch>,
+    /// The items of each dead worker whose answers were still held.
+    repeats: Vec<Vec<ItemBatch>>,
     /// For each item suspected of killing workers, how often it was the only outstanding item when a worker died.
     deaths: BTreeMap<u64, u32>,
     received: u64,
@@ -143,6 +145,7 @@ impl NodeDispatcher {
             workers: BTreeMap::new(),
             queue: ItemBatchQueue::default(),
             suspects: VecDeque::new(),
+            repeats: Vec::new(),
             deaths: BTreeMap::new(),
             received: 0,
             requested_total: None,
@@ -310,10 +313,12 @@ impl NodeDispatcher {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let mut output = std::mem::take(&mut worker.process.output);
         output.push(bytes);
-        worker.process.holding_since_ns = now_ns;
         let taken =
             forward_answers(self.format, id, &mut output, &mut worker.process, &mut out.to_dispatcher);
         (worker.process.output, worker.process.has_written) = (output, true);
+        if worker.process.held.items.is_empty() {
+            worker.on_answers_forwarded(now_ns);
+        }
         worker.has_answered |= worker.process.answered_count > 0;
         worker.record_progress(now_ns, worker.process.outstanding_count());
         let ItemWorkerProcess { sent_count, answered_count, .. } = worker.process;
@@ -392,10 +397,13 @@ impl NodeDispatcher {
     /// Requeues the unanswered items of a dead worker process, as suspects if they may have killed it.
     fn requeue_after_death(
         &mut self,
-        process: ItemWorkerProcess,
+        mut process: ItemWorkerProcess,
         end: &ItemWorkerExit,
         out: &mut NodeDispatcherActions,
     ) {
+        if !process.held.items.is_empty() {
+            self.repeats.push(std::mem::take(&mut process.held.items));
+        }
         let (is_alone, was_on_trial) = (process.outstanding_count() == 1, process.has_suspects);
         let (outstanding, is_stopped) = (process.into_outstanding(), end.rank == WorkerRankOutcome::Stopped);
         let is_unread =
@@ -437,7 +445,7 @@ impl NodeDispatcher {
             self.distribute_queued_items(now_ns, out);
             if let Some(item) = self.awaited_item.filter(|_| self.queue.count == 0) {
                 self.close_worker_inputs(
-                    |it| holds(it) && (item == frame::FLUSH_ALL_ITEMS || it.is_outstanding(item)),
+                    |it| holds(it) && (item == frame::FLUSH_ALL_ITEMS || it.owes(item)),
                     out,
                 );
             }
@@ -469,7 +477,7 @@ impl NodeDispatcher {
 
     /// Restarts stopped workers if there are items for them, or if messages (notes) from a calling program may arrive.
     fn restart_workers(&mut self, out: &mut NodeDispatcherActions) {
-        if self.has_caller || self.queue.count > 0 || !self.suspects.is_empty() {
+        if self.has_caller || self.queue.count > 0 || !self.suspects.is_empty() || !self.repeats.is_empty() {
             let stopped = self.workers.iter().filter(|(_, it)| it.state == ItemWorkerState::Stopped);
             stopped
                 .map(|(id, _)| *id)
@@ -484,6 +492,15 @@ impl NodeDispatcher {
     fn retry_suspect_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
         let is_free = |worker: &ItemWorker| worker.takes_items() && worker.process.outstanding_count() == 0;
         for (id, worker) in self.workers.iter_mut().filter(|(_, worker)| is_free(worker)) {
+            // Among new items they could be lost again at each death.
+            if let Some(runs) = self.repeats.pop() {
+                worker.process.has_suspects = true;
+                for run in runs {
+                    worker.process.assign_items(now_ns, run.clone());
+                    out.orders.push((*id, ItemWorkerOrder::Items(run)));
+                }
+                continue;
+            }
             let Some(front) = self.suspects.front_mut() else { return };
             let run = front.take(if self.format == ItemFormat::Lines || self.workers_buffer_output {
                 u64::MAX

@@ -399,6 +399,18 @@ fn wrong_answer_count_stops_job() {
 }
 
 #[test]
+fn missing_line_shifts_no_answer_although_workers_are_killed() {
+    for seed in 0..60 {
+        let buffer_bytes = [0, 300][seed as usize % 2];
+        let copies = |item| usize::from(item != 500);
+        let result = simulate(&ItemScenario { copies, buffer_bytes, kills: 20, ..BASE_SCENARIO }, seed);
+        assert!(result.output.is_sorted_by(|earlier, later| earlier < later), "seed {seed}");
+        let has_succeeded = result.notices.contains(&ItemDispatcherNotice::Finished { status: 0 });
+        assert!(!has_succeeded, "seed {seed}");
+    }
+}
+
+#[test]
 fn worker_crashing_on_every_item_stops_job() {
     let result = simulate(&ItemScenario { poison: (0..2000).collect(), ..BASE_SCENARIO }, 1);
     assert!(matches!(result.notices.last(), Some(ItemDispatcherNotice::Fault { status: 139, .. })));

@@ -15,6 +15,10 @@ pub(crate) const QUICK_ITEM_NS: u64 = 50_000_000;
 /// longer.
 const ANSWER_BUFFERING_NS: u64 = 2_000_000_000;
 const BUFFERING_STARTUP_FACTOR: u64 = 20;
+/// After this long, in ns, a worker that answers promptly gets no more items until it has answered all.
+const ANSWER_HOLDING_NS: u64 = 25_000_000;
+/// The same holds for any worker once its held answers and their items have this many bytes.
+const HELD_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ItemWorkerState {
@@ -38,6 +42,28 @@ pub(crate) struct ItemWorker {
     /// How many of the worker's processes in a row were killed before they read or wrote anything.
     pub early_deaths: u32,
     pub is_extra: bool,
+    /// Whether the worker was found idle with answers outstanding.
+    buffers_output: bool,
+}
+
+/// Answers whose count is not yet known to be right, and their items.
+#[derive(Default, Debug)]
+pub(crate) struct HeldAnswers {
+    pub frames: Vec<u8>,
+    pub items: Vec<ItemBatch>,
+    item_bytes: usize,
+}
+
+impl HeldAnswers {
+    pub fn release(&mut self, to_dispatcher: &mut Vec<u8>) {
+        to_dispatcher.append(&mut self.frames);
+        self.items.clear();
+        self.item_bytes = 0;
+    }
+
+    fn is_full(&self) -> bool {
+        self.frames.len() + self.item_bytes >= HELD_BYTES_MAX
+    }
 }
 
 #[derive(Default, Debug)]
@@ -52,8 +78,9 @@ pub(crate) struct ItemWorkerProcess {
     pub load: u64,
     /// When the load last fell, or rose from zero.
     pub load_changed_ns: u64,
-    /// When the process last answered, or got its first outstanding item.
-    pub holding_since_ns: u64,
+    pub held: HeldAnswers,
+    /// When the process's answers were last forwarded, or it got its first outstanding item.
+    holding_since_ns: u64,
     /// How long the first item took, including start-up, and how long the second took.
     first_ns: [Option<u64>; 2],
     /// Whether the process has items that are suspected of killing a worker. It gets nothing else until they are
@@ -85,8 +112,9 @@ impl ItemWorkerProcess {
         self.outstanding.front().map(|run| run.first)
     }
 
-    pub fn is_outstanding(&self, item: u64) -> bool {
-        self.outstanding.iter().any(|run| (run.first..run.end()).contains(&item))
+    /// Whether the item's answer is missing or held.
+    pub fn owes(&self, item: u64) -> bool {
+        self.outstanding.iter().chain(&self.held.items).any(|run| (run.first..run.end()).contains(&item))
     }
 
     /// Marks items from `first` on as answered, within one batch. Returns how many.
@@ -96,7 +124,10 @@ impl ItemWorkerProcess {
             return 0;
         };
         let before = run.take(first - run.first);
-        let count = run.take(count_max).count;
+        let answered = run.take(count_max);
+        let count = answered.count;
+        self.held.item_bytes += answered.bytes().len();
+        self.held.items.push(answered);
         [run, before]
             .into_iter()
             .filter(|rest| rest.count > 0)
@@ -110,8 +141,18 @@ impl ItemWorkerProcess {
     /// neither the user nor the log sees them.
     pub fn has_buffered_too_long(&self, now_ns: u64) -> bool {
         let [first_ns, second_ns] = self.first_ns.map(Option::unwrap_or_default);
-        now_ns.saturating_sub(self.holding_since_ns)
-            > ANSWER_BUFFERING_NS.max(BUFFERING_STARTUP_FACTOR * first_ns.saturating_sub(second_ns))
+        let allowed_ns =
+            ANSWER_BUFFERING_NS.max(BUFFERING_STARTUP_FACTOR * first_ns.saturating_sub(second_ns));
+        now_ns.saturating_sub(self.holding_since_ns) > allowed_ns || self.held.is_full()
+    }
+
+    /// Whether the process has to answer all its items before it gets more, so that its held answers can go.
+    fn must_catch_up(&self, now_ns: u64, buffers_output: bool) -> bool {
+        if self.held.items.is_empty() {
+            return false;
+        }
+        let is_due = now_ns.saturating_sub(self.holding_since_ns) > ANSWER_HOLDING_NS;
+        self.has_buffered_too_long(now_ns) || is_due && !buffers_output
     }
 
     pub fn into_outstanding(self) -> VecDeque<ItemBatch> {
@@ -129,6 +170,7 @@ impl ItemWorker {
             has_answered: false,
             early_deaths: 0,
             is_extra: false,
+            buffers_output: false,
         }
     }
 
@@ -152,7 +194,14 @@ impl ItemWorker {
     /// Records that the worker was found to have read all its input without answering it. It is assumed to have
     /// finished soon after the previous poll, since a late poll says nothing about the items.
     pub fn on_drained(&mut self, now_ns: u64, last_poll_ns: u64) {
+        self.buffers_output = true;
         self.record_progress(now_ns.min(last_poll_ns.max(self.process.load_changed_ns) + PREFETCH_NS / 4), 0);
+    }
+
+    /// Records that no answer of the worker is held. If its input is still open, it has flushed them by itself.
+    pub fn on_answers_forwarded(&mut self, now_ns: u64) {
+        self.process.holding_since_ns = now_ns;
+        self.buffers_output &= self.state != ItemWorkerState::Open;
     }
 
     pub fn has_quick_items(&self) -> bool {
@@ -161,6 +210,9 @@ impl ItemWorker {
 
     /// How many more items the worker accepts now. An overdue worker may be on a slow item, and accepts none.
     pub fn free_capacity(&self, now_ns: u64) -> u64 {
+        if self.process.must_catch_up(now_ns, self.buffers_output) {
+            return 0;
+        }
         let ItemWorkerProcess { load, load_changed_ns, has_suspects, .. } = self.process;
         let is_overdue = load > 0 && now_ns.saturating_sub(load_changed_ns) > 2 * PREFETCH_NS;
         let is_full =

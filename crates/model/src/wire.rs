@@ -34,7 +34,9 @@ pub use silence::{
     WatchedState,
 };
 pub use streams::{InputContinuation, OutputSink, StreamPlan};
-pub use to_starter::{AttemptLaunch, GangLaunch, OpenMpSetup, StarterHello, TaskOrder, ToStarter};
+pub use to_starter::{
+    AttemptLaunch, GangLaunch, KILL_IF_NOTHING_WRITTEN, OpenMpSetup, StarterHello, TaskOrder, ToStarter,
+};
 
 /// The most standard input that a rank requests at once, in bytes.
 pub const INPUT_BYTES_MAX: u32 = 128 << 10;

@@ -345,11 +345,6 @@ fn version_6_messages_match_golden_bytes() {
     paused.encode(&mut bytes);
     assert_eq!(bytes[4..], [0x65, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0]);
     assert_eq!(FromStarter::decode(0x65, &bytes[5..]), Ok(paused));
-    let (launched, mut bytes) =
-        (FromStarter::LaunchedMpi { subtask: SubtaskId(1), attempt: Attempt(2) }, Vec::new());
-    launched.encode(&mut bytes);
-    assert_eq!(bytes[4..], [0x6c, 1, 0, 0, 0, 2, 0, 0, 0]);
-    assert_eq!(FromStarter::decode(0x6c, &bytes[5..]), Ok(launched));
 }
 
 #[test]

@@ -24,8 +24,6 @@ pub enum StarterTimer {
     CheckBinding(AttemptKey),
     /// Check whether a running attempt has loaded an MPI library.
     CheckMpiLibraries(AttemptKey),
-    /// Check the processes of all running attempts for an MPI launcher.
-    CheckMpiLaunchers,
     /// Check an attempt's leftover processes.
     CheckLeftovers(AttemptKey),
     /// Check the programs behind an attempt's suspended wrappers.
@@ -35,7 +33,7 @@ pub enum StarterTimer {
     /// Look for processes that have outlived their SIGKILL.
     CheckKilled,
     /// Check whether ended attempts have written files.
-    Footprint,
+    Footprint(crate::footprint::Writer),
     /// A deadline of a gang, given by its serial.
     Gang(u64, GangDeadline),
     /// Close a stream whose rank has ended.
@@ -76,7 +74,7 @@ impl StarterTimers {
                 StarterTimer::PipeDrainTimeout(_)
                     | StarterTimer::ThreadDrainTimeout(_)
                     | StarterTimer::SaveEnds(_)
-                    | StarterTimer::Footprint
+                    | StarterTimer::Footprint(_)
                     | StarterTimer::CheckKilled
             )
         };

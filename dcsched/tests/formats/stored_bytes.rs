@@ -75,7 +75,7 @@ fn job_record() -> JobRecord {
     };
     let failure = FailurePolicy {
         protects_files: false,
-        protects_launched_mpi: false,
+        has_default_restarts: false,
         has_restart_files: false,
         restarts: 4,
         restart_on: RestartCauseSet::NONE,

@@ -14,6 +14,9 @@ impl Kernel {
     /// When there is a checkpoint, but neither it nor the previous one can be used.
     pub fn restart_point(&mut self) -> Result<Option<CheckpointReader>, KernelError> {
         let Some(job) = self.env.job else { return self.newest_standalone_checkpoint() };
+        if let Some(slot) = &self.slot {
+            slot.report_restore();
+        }
         let open = |path: &Path| CheckpointReader::open_path(path, job, self.env.subtask);
         let Some(from) = self.env.restart_from.clone() else { return Ok(None) };
         let newest = match open(&from) {

@@ -2,7 +2,8 @@
 //! map. Only a hint: never journaled, never a proof of life. A rank that corrupts it harms only the display.
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
-//! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
+//! 2 step of the newest checkpoint, or before the first one 1 once the kernel has asked for its restart point,
+//! 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
 //! it is of (both written by libdcmpitime; see `work_clock.rs`), 6 not 0 once the kernel has asked whether a checkpoint
 //! is due, 7 the tag of the attempt that is asked for a checkpoint now.
 

@@ -67,6 +67,13 @@ impl ProgressSlot {
         self.word(TAG_WORD_INDEX).store(tag, Ordering::SeqCst);
     }
 
+    /// Reports that the kernel would go on from a checkpoint, although it may not have written one yet.
+    pub fn report_restore(&self) {
+        if self.word(CHECKPOINT_COUNT_WORD_INDEX).load(Ordering::Acquire) == 0 {
+            self.word(STEP_WORD_INDEX).store(1, Ordering::Release);
+        }
+    }
+
     /// Reports that a checkpoint of this step is on disk.
     pub fn report_checkpoint(&self, step: KernelStep) {
         self.word(STEP_WORD_INDEX).store(step, Ordering::Release);

@@ -23,7 +23,8 @@ pub struct SlotProgress {
     pub attempt: Attempt,
     /// Cells done; the kernel's own count.
     pub cells: u64,
-    /// Step of the newest checkpoint written in this attempt; 0 while [`SlotProgress::checkpoints`] is 0.
+    /// Step of the newest checkpoint written in this attempt. Before the first: 1 if the kernel has asked for its
+    /// restart point, else 0.
     pub step: KernelStep,
     /// Number of checkpoints written in this attempt.
     pub checkpoints: u64,
@@ -34,7 +35,7 @@ pub struct SlotProgress {
 impl SlotProgress {
     #[must_use]
     pub fn uses_checkpoints(&self) -> bool {
-        self.polls_for_checkpoints || self.checkpoints > 0
+        self.polls_for_checkpoints || self.checkpoints > 0 || self.step > 0
     }
 }
 

@@ -84,7 +84,8 @@ impl Job {
             return self.on_gang_subtask_ended(subtask, end.clone(), out);
         }
         let made_progress = self.live.record_progress(subtask, end.progress_cells);
-        if end.stopped && try_hand_on_block(self, subtask, attempt, out) {
+        // An overdue block with a checkpoint ran on, and was stopped for another reason.
+        if end.stopped && end.checkpoint.is_none() && try_hand_on_block(self, subtask, attempt, out) {
             return;
         }
         if end.stopped && end.outcome.is_start_failure() {

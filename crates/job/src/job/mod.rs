@@ -24,7 +24,7 @@ pub use gang::preview::plan_gang;
 pub use gang::{fitting_gang_ranks, gang_shape_with_ranks, min_gang_shape, plan_gang_members};
 pub use recovery::restart::is_retryable;
 pub use runtime::running::RunningAttempt;
-pub use scheduling::dynamic::{may_stop_blocks, next_block_check};
+pub use scheduling::dynamic::next_block_check;
 pub use scheduling::job_ranks::JobRanks;
 pub use scheduling::node_shares::{CoreDemand, GangShape};
 pub use spec::{JobSpec, MaxSubtaskNeed, SubtaskNeed};

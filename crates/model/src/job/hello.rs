@@ -28,8 +28,7 @@ impl StarterHello {
             argv: record.argv.clone(),
             env: shared_environment(record),
             options: NodeOptions {
-                protects_files: options.failure.protects_files,
-                watches_launchers: options.failure.protects_launched_mpi,
+                protects_files: options.restarts_need_evidence(),
                 torch_restarts: if options.is_torch { Some(options.failure.restarts) } else { None },
                 ..options.node.clone()
             },

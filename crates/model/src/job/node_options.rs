@@ -20,7 +20,6 @@ const OUTPUT_IS_TERMINAL_ENV_PREFIX: &str = "DC_OUTPUT_IS_TERMINAL=";
 const OUTPUT_IS_RESULT_ENV_PREFIX: &str = "DC_OUTPUT_IS_RESULT=";
 const ONE_THREAD_ENV_PREFIX: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
-const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
 const RESTART_FILES_ENV_PREFIX: &str = "DC_RESTART_FILES=";
 const CONTAINER_ENV_PREFIX: &str = "DC_CONTAINER_OPTIONS=";
 const TORCH_RESTARTS_ENV_PREFIX: &str = "DC_TORCH_RESTARTS=";
@@ -31,7 +30,7 @@ const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
 const JOB_NAME_ENV_PREFIX: &str = "DC_JOB_NAME=";
 
 /// The job options that nodes obey, copied as a whole from the job record to dcd and the starter. Ranks see each as an
-/// environment variable, except `mpi`, `x11_node`, `protects_files`, `watches_launchers`, `torch_restarts` and `restart_files` (dc-kernel(7)).
+/// environment variable, except `mpi`, `x11_node`, `protects_files`, `torch_restarts` and `restart_files` (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -59,10 +58,8 @@ pub struct NodeOptions {
     pub has_items: bool,
     /// The node whose ranks get an X display that is forwarded to srun; empty: every node.
     pub x11_node: Option<String>,
-    /// [`super::FailurePolicy::protects_files`], in a starter's first message only.
+    /// [`super::JobOptions::restarts_need_evidence`], in a starter's first message only.
     pub protects_files: bool,
-    /// [`super::FailurePolicy::protects_launched_mpi`], in a starter's first message only.
-    pub watches_launchers: bool,
     /// For a job with [`super::JobOptions::is_torch`] its most restarts, in a starter's first message only.
     pub torch_restarts: Option<u32>,
     pub restart_files: Option<Box<RestartFileOptions>>,
@@ -150,7 +147,6 @@ impl NodeOptions {
             has_items,
             x11_node,
             protects_files,
-            watches_launchers,
             torch_restarts,
             restart_files,
             container,
@@ -171,7 +167,6 @@ impl NodeOptions {
             output_is_terminal.then(|| format!("{OUTPUT_IS_TERMINAL_ENV_PREFIX}1")),
             output_is_result.then(|| format!("{OUTPUT_IS_RESULT_ENV_PREFIX}1")),
             protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
-            watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
             torch_restarts.map(|count| format!("{TORCH_RESTARTS_ENV_PREFIX}{count}")),
             restart_files.as_ref().map(|it| format!("{RESTART_FILES_ENV_PREFIX}{}", it.encode())),
             container.as_ref().map(|it| format!("{CONTAINER_ENV_PREFIX}{}", it.encode())),
@@ -199,7 +194,6 @@ impl NodeOptions {
             options.output_is_terminal |= value(OUTPUT_IS_TERMINAL_ENV_PREFIX) == Some("1");
             options.output_is_result |= value(OUTPUT_IS_RESULT_ENV_PREFIX) == Some("1");
             options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
-            options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
             options.open_mode =
                 options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
             if let Some(text) = value(TORCH_RESTARTS_ENV_PREFIX) {
@@ -270,7 +264,6 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             ITEMS_ENV_PREFIX,
             X11_NODE_ENV_PREFIX,
             PROTECTS_FILES_ENV_PREFIX,
-            WATCHES_LAUNCHERS_ENV_PREFIX,
             TORCH_RESTARTS_ENV_PREFIX,
             RESTART_FILES_ENV_PREFIX,
             CONTAINER_ENV_PREFIX,

@@ -105,11 +105,11 @@ options! {
         growth: RetryGrowth = RetryGrowth::default(), section 0x24 "growth" StoredFormat;
         /// The silence after which an attempt counts as hung, in seconds.
         stall_s: Option<u32> = None, section 0x98 "stall" UnflaggedOption<PositiveU32Layout>;
-        /// Whether the kernel is an MPI program that is not known to use dc, and the user has not asked for restarts: it is
-        /// not run again after an attempt that may have written files.
+        /// Whether the ranks are one MPI job that is not known to use dc, and the user has not asked for restarts. After it
+        /// may have written files, not even a lost node or a preemption runs it again.
         protects_files: bool = false, section 0x8020 "protects-files" StoredFormat;
-        /// Whether `protects_files` also applies once a node has seen the kernel start an MPI launcher.
-        protects_launched_mpi: bool = false, section 0x8021 "protects-launched-mpi" StoredFormat;
+        /// Whether the user has not asked for restarts, so that dc makes only those that it knows to be harmless.
+        has_default_restarts: bool = false, section 0x8021 "default-restarts" StoredFormat;
         /// Whether the job has [`NodeOptions::restart_files`], which a partial decoding leaves out.
         has_restart_files: bool = false, section 0x8022 "has-restart-files" StoredFormat;
     }
@@ -134,6 +134,15 @@ impl JobOptions {
     #[must_use]
     pub fn is_dynamic(&self) -> bool {
         !self.tile_grids.is_empty()
+    }
+
+    /// Whether a failed attempt is restarted only if its node reports that this is harmless. A kernel whose results go
+    /// through dc needs no such report, since those of a failed attempt never count, nor does one with restart files.
+    #[must_use]
+    pub fn restarts_need_evidence(&self) -> bool {
+        let has_results = !self.merges.is_empty() || self.streams.result_stdout || self.items.is_some();
+        let expects_restarts = has_results || self.failure.has_restart_files;
+        self.failure.protects_files || self.failure.has_default_restarts && !expects_restarts
     }
 
     /// Whether a gang's subtasks are divided anew by measured times.

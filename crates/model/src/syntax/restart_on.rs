@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Message for a job that is not restarted because it could overwrite its own files.
 pub const FILES_PROTECTED_MESSAGE: &str =
-    "not started again: that could overwrite its own files (--restarts 3 allows it)";
+    "not started again: that could repeat or overwrite what it has written (--restarts 3 allows it)";
 
 /// A kind of failure that may lead to a restart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -27,27 +27,27 @@ pub struct AttemptUsage {
     pub paused_ns: u64,
     /// For a rank of a gang: its time outside MPI.
     pub worked_ns: u64,
-    /// Whether a rerun of the attempt could destroy files. Set only for a job that protects its files.
+    /// What the attempt has left behind. Set only if that decides whether it is restarted.
     pub footprint: FileFootprint,
     /// The usage of all the attempt's processes. Its `peak_bytes` is that of the starter's ranks together. Left at 0
     /// for a rank that ended at once. Since version 7.
     pub measured: UsageTotals,
 }
 
-/// Whether a second run of an attempt's program from its start could destroy files.
+/// What an attempt has left behind, which a second run of its program would repeat or destroy.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum FileFootprint {
     /// The attempt has written files, or that is unknown.
     #[default]
     MayHaveWritten = 0,
-    /// The attempt has written no files. In a gang this counts only if all subtasks report it: a node's last subtask
-    /// answers for the node.
+    /// The attempt has written neither files nor output. In a gang this counts only if all subtasks report it: a node's
+    /// last subtask answers for the node.
     NoFiles = 1,
-    /// The attempt has written a checkpoint or asked whether one is due, and so expects restarts. Reports of progress
+    /// The attempt has written a checkpoint or asked for one, and so expects restarts. Reports of progress
     /// do not count: a script may send them around a program that knows nothing of dc.
     UsesCheckpoints = 2,
-    /// The attempt has started an MPI launcher, and may have written files.
-    LaunchedMpi = 3,
+    /// The attempt has written output, but no files.
+    OnlyOutput = 4,
 }
 
 impl AttemptUsage {
@@ -149,11 +149,6 @@ pub enum FromStarter {
         subtask: SubtaskId,
         attempt: Attempt,
         has_checkpoint: bool,
-    },
-    /// An MPI launcher runs in this attempt. Repeated while the attempt runs. Since version 7.
-    LaunchedMpi {
-        subtask: SubtaskId,
-        attempt: Attempt,
     },
     /// The work of this node's ranks, repeated while a job with `--rebalance` runs. Since version 7.
     Work {

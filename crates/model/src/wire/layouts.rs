@@ -111,7 +111,6 @@ layouts! { WireFormat;
         0x65 => Paused { length_ns, age_ns },
         0x74 => Unkillable { text: LossyText, since_ms, attempt },
         0x6b => Saved { subtask, attempt, has_checkpoint },
-        0x6c => LaunchedMpi { subtask, attempt },
         0x6d => Work { attempt, ranks },
         0x6e => Usage(sample),
         SILENCES_KIND => Silences(reports),
@@ -182,7 +181,7 @@ where
 layout!(WireFormat: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
     1 => FileFootprint::NoFiles,
     2 => FileFootprint::UsesCheckpoints,
-    3 => FileFootprint::LaunchedMpi,
+    4 => FileFootprint::OnlyOutput,
     _ => FileFootprint::MayHaveWritten,
 }));
 

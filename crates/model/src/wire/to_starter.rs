@@ -112,6 +112,10 @@ pub struct TaskOrder {
     pub has_killed_step: bool,
 }
 
+/// The signal of a [`ToStarter::Stop`] for a healthy attempt. The starter kills it only if it has written nothing, and
+/// otherwise lets it run on.
+pub const KILL_IF_NOTHING_WRITTEN: u8 = u8::MAX;
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToStarter {
     Hello(Box<StarterHello>),
@@ -122,6 +126,7 @@ pub enum ToStarter {
         subtask: SubtaskId,
         /// The attempt to stop; a different attempt of the subtask is left alone.
         attempt: Attempt,
+        /// A signal's number, or [`KILL_IF_NOTHING_WRITTEN`].
         signal: u8,
     },
     /// Tells a persistent worker that there is no further subtask for it. Sent only to a starter that has asked.

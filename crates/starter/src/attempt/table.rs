@@ -246,7 +246,7 @@ impl AttemptEntry {
             Some(report) => report.ran_ns,
             None => 0,
         };
-        self.meter.reap_main_process(pid, ran_ns);
+        self.meter.reap_main_process(pid, ran_ns, self.has_succeeded());
     }
 
     /// The `Ended` message for dcrun, once the attempt has ended.
@@ -602,10 +602,6 @@ impl AttemptTable {
 
     pub fn values(&self) -> impl Iterator<Item = &AttemptEntry> {
         self.entries.values()
-    }
-
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut AttemptEntry> {
-        self.entries.values_mut()
     }
 
     pub fn drain(&mut self) -> Vec<AttemptEntry> {

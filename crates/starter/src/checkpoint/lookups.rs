@@ -55,9 +55,15 @@ pub enum HelperEvent {
     },
     /// The search for written files has ended.
     WriteSearchDone {
+        writer: crate::footprint::Writer,
         /// Identifies the search.
         deadline: std::time::Instant,
-        is_found: bool,
+        footprint: dc_model::wire::FileFootprint,
+    },
+    /// The search for files that a running block has changed has ended.
+    BlockExamined {
+        key: AttemptKey,
+        has_changes: bool,
     },
     /// From the watcher of restart files whose first attempt is this one.
     RestartFiles(AttemptKey, crate::restart_files::WatcherEvent),

@@ -132,7 +132,6 @@ impl Starter {
     pub(super) fn report_attempt_started(&mut self, key: AttemptKey) {
         let Some(job) = &self.job else { return };
         self.mpi_libraries.on_attempt_started(key, job, &mut self.timers);
-        self.footprints.on_attempt_started(job, &mut self.timers);
         self.silence.on_attempt_started(&job.hello, &mut self.timers);
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
@@ -208,6 +207,7 @@ impl Starter {
         self.pending.unblock_successor(key, &mut self.table);
         let Some(mut entry) = self.table.remove(key) else { return };
         self.file_watches.remove(key);
+        self.footprints.forget(key);
         let script = if job.is_script() { Some(key) } else { None };
         self.sampler.on_attempt_ended(script, &mut entry);
         if self.table.is_empty()

@@ -219,7 +219,7 @@ impl Starter {
         let restart_lines = self.file_watches.take_early_lines(key);
         self.scripts.keep_stderr(job, &mut self.table, key, stdio.stderr(), restart_lines);
         let entry = self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?;
-        self.footprints.watch_writes(&entry.launch, job);
+        self.footprints.watch_writes(key, entry, None, job);
         let started_at = Instant::now();
         match create(&mut self.launcher, &command.plan(job, entry, &stdio)) {
             Ok(process) => Ok(PreparedLaunch { process, stdio, started_at, command }),

@@ -11,7 +11,9 @@ use crate::control::connection::{
 use crate::job::StarterJob;
 use crate::serve::lease::StarterLeaseEvent;
 use crate::serve::{ServingState, create_progress_file};
-use dc_model::wire::{AttemptLaunch, FromStarter, INPUT_BYTES_MAX, StarterHello, ToStarter};
+use dc_model::wire::{
+    AttemptLaunch, FromStarter, INPUT_BYTES_MAX, KILL_IF_NOTHING_WRITTEN, StarterHello, ToStarter,
+};
 use std::path::PathBuf;
 
 /// Whether one iteration of the event loop handled all received control messages, some of them, or one that ends the
@@ -47,6 +49,9 @@ impl Starter {
                     self.on_launch(launch)?;
                 }
                 ToStarter::Gang(gang) => self.on_gang_launch(gang)?,
+                ToStarter::Stop { subtask, attempt, signal: KILL_IF_NOTHING_WRITTEN } => {
+                    self.examine_overdue_block(subtask, attempt)
+                }
                 ToStarter::Stop { subtask, attempt, signal } => self.on_stop(subtask, attempt, signal),
                 ToStarter::Dismiss { subtask, attempt } => {
                     if let Some(key) = self.table.find_attempt(subtask, attempt) {

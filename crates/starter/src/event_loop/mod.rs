@@ -8,6 +8,7 @@ mod gang;
 mod launches;
 mod lease;
 mod messages;
+mod overdue_blocks;
 mod poll;
 mod saves;
 mod sessions;
@@ -30,7 +31,7 @@ use crate::control::connection::{ClientRefused, ControlLinkArgs, ControlLinkEven
 use crate::control::inherited_fds::InheritedFds;
 use crate::control::socket::{ClientGone, ControlSocket};
 use crate::exec_session::ExecSessions;
-use crate::footprint::FootprintWatch;
+use crate::footprint::{Aftermath, FootprintWatch};
 use crate::gang::{FenceContributions, LocalGang};
 use crate::job::StarterJob;
 use crate::launch::pending::PendingLaunches;
@@ -303,9 +304,6 @@ impl Starter {
                 }
             }
             StarterTimer::CheckBinding(key) => cpu_binding::check(table, key, now, job, control, timers),
-            StarterTimer::CheckMpiLaunchers => {
-                self.footprints.search_for_launchers(now, table, control, timers)
-            }
             StarterTimer::CheckKilled => {
                 let reports = self.leftovers.check_killed(job, table, timers);
                 if self.serve.is_some() {
@@ -321,9 +319,10 @@ impl Starter {
                 let mut finder = self.leftovers.finder(job, self.gang.as_ref());
                 self.silence.look_for_life(&mut finder, &self.io, job, table, control, timers);
             }
-            StarterTimer::Footprint => {
+            StarterTimer::Footprint(writer) => {
                 let is_all_reaped = self.gang.is_none() && self.leftovers.are_all_reaped();
-                for key in self.footprints.poll(now, is_all_reaped, &job.helper_events, table, timers) {
+                let aftermath = Aftermath { is_all_reaped, has_output: self.io.has_output() };
+                for key in self.footprints.poll(writer, aftermath, &job.helper_events, table, timers) {
                     self.finish_outcome(key);
                 }
             }
@@ -370,8 +369,10 @@ impl Starter {
                 }
             }
             HelperEvent::InputConsumed { key, at } => self.io.request_input(key, at, table, control),
-            HelperEvent::WriteSearchDone { deadline, is_found } => {
-                for key in self.footprints.on_search_done(deadline, is_found, table) {
+            HelperEvent::BlockExamined { has_changes: true, .. } => {}
+            HelperEvent::BlockExamined { key, has_changes: false } => self.kill_block_if_nothing_written(key),
+            HelperEvent::WriteSearchDone { writer, deadline, footprint } => {
+                for key in self.footprints.on_search_done(writer, deadline, footprint, table) {
                     self.finish_outcome(key);
                 }
             }

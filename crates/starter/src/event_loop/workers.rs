@@ -123,6 +123,12 @@ impl Starter {
             return Ok(AttemptEvent::Early);
         };
         let stdio = self.set_up_stdio(key)?;
+        if let Some(job) = &self.job
+            && let Some(entry) = self.table.get(key)
+            && entry.launch.block.is_some()
+        {
+            self.footprints.watch_writes(key, entry, self.table.unreaped_pid(ahead), job);
+        }
         self.workers.send_handover(&mut handover, &stdio, &self.table);
         // Processes that the kernel has left running stay with it.
         if let Some(job) = &self.job {

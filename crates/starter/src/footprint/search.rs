@@ -118,7 +118,14 @@ impl ChangedFileSearch {
         !self.direct_streams.is_empty()
     }
 
-    /// Whether the ranks may have written a file. `counted_bytes`: Linux's count of their writes.
+    /// Whether a rank has written to the file of one of its streams.
+    #[must_use]
+    pub fn has_direct_output(&self) -> bool {
+        let is_unchanged = |(path, first_len): &(PathBuf, u64)| matches!(fs::metadata(path), Ok(file) if file.len() == *first_len);
+        !self.direct_streams.iter().all(is_unchanged)
+    }
+
+    /// Whether a file may have been written anywhere, given Linux's count of the ranks' writes to disks.
     #[must_use]
     pub fn may_have_written(&self, counted_bytes: u64) -> bool {
         let Ok(table) = fs::read("/proc/self/mounts") else { return true };
@@ -129,15 +136,15 @@ impl ChangedFileSearch {
         if counted_bytes > self.stream_bytes(&mounts) {
             return true;
         }
-        let mut walk = ChangedFileWalk {
-            search: self,
-            spool: fs::metadata(&self.spool).ok().map(|meta| file_id(&meta)),
-            others: LazyCell::new(FilesOpenForWriting::scan),
-            entries: 0,
-        };
-        walk.has_changes_under(&self.directory, false)
-            || self.argument_paths.iter().any(|path| walk.has_changes_at(path))
+        let mut walk = ChangedFileWalk::new(self);
+        walk.has_changes_in_named_places()
             || mounts.in_memory.iter().any(|place| walk.has_changes_under(place, true))
+    }
+
+    /// Whether anything has changed below the working directory or a path in the arguments.
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        ChangedFileWalk::new(self).has_changes_in_named_places()
     }
 
     /// A lower bound of the written bytes that Linux has counted for the ranks' stdout and stderr files: their new
@@ -154,7 +161,7 @@ impl ChangedFileSearch {
     }
 }
 
-/// The files that live processes have open for writing. The ranks are dead, so changes there are those of others.
+/// The files that live processes have open for writing. The ranks have none, so changes there are those of others.
 #[derive(Default, Debug)]
 struct FilesOpenForWriting {
     files: HashSet<PathBuf>,
@@ -190,7 +197,18 @@ struct ChangedFileWalk<'a> {
     entries: usize,
 }
 
-impl ChangedFileWalk<'_> {
+impl<'a> ChangedFileWalk<'a> {
+    fn new(search: &'a ChangedFileSearch) -> Self {
+        let spool = fs::metadata(&search.spool).ok().map(|meta| file_id(&meta));
+        Self { search, spool, others: LazyCell::new(FilesOpenForWriting::scan), entries: 0 }
+    }
+
+    fn has_changes_in_named_places(&mut self) -> bool {
+        let ChangedFileSearch { directory, argument_paths, .. } = self.search;
+        self.has_changes_under(directory, false)
+            || argument_paths.iter().any(|path| self.has_changes_at(path))
+    }
+
     /// Whether something in a tree has changed, or may have. `is_public` marks a tree where all users create and remove
     /// files, so that only this user's files count.
     fn has_changes_under(&mut self, root: &Path, is_public: bool) -> bool {

@@ -39,7 +39,6 @@ const PER_SUBTASK_VARS: &[&str] = &[
     "DC_MPI_HINT",
     "DC_X11_NODE",
     "DC_PROTECTS_FILES",
-    "DC_WATCHES_LAUNCHERS",
     "DC_TORCH_RESTARTS",
     SAVE_SIGNAL_VAR,
 ];

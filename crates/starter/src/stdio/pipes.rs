@@ -91,13 +91,14 @@ pub struct OutputPipes {
     scratch: Box<[u8]>,
     /// Output is forwarded as it is read, not line by line.
     unbuffered: bool,
+    has_output: bool,
 }
 
 impl OutputPipes {
     pub fn new() -> nix::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let scratch = vec![0; PIPE_READ_BYTES].into_boxed_slice();
-        Ok(Self { epoll, streams: SlotMap::with_key(), scratch, unbuffered: false })
+        Ok(Self { epoll, streams: SlotMap::with_key(), scratch, unbuffered: false, has_output: false })
     }
 
     /// Forwards further output as it is read, not line by line.
@@ -209,6 +210,12 @@ impl OutputPipes {
         Some(self.streams.get(key)?.bytes_read)
     }
 
+    /// Whether any stream has ever delivered anything.
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        self.has_output
+    }
+
     /// Whether all streams have ended.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -292,6 +299,7 @@ impl OutputPipes {
             false => stream.lines.push(&self.scratch[..bytes], &mut pass_on),
         }
         stream.bytes_read += bytes as u64;
+        self.has_output |= bytes > 0;
         stream.remaining_bytes = stream.remaining_bytes.saturating_sub(bytes);
         if stream.is_fully_delivered() {
             self.close(key, out);

@@ -26,6 +26,7 @@ pub struct RankIo {
     pipes: OutputPipes,
     drains: OutputDrains,
     feeds: StdinFeeds,
+    has_drained_output: bool,
 }
 
 impl RankIo {
@@ -35,6 +36,7 @@ impl RankIo {
             pipes: OutputPipes::new()?,
             drains: OutputDrains::default(),
             feeds: StdinFeeds::default(),
+            has_drained_output: false,
         })
     }
 
@@ -73,6 +75,12 @@ impl RankIo {
     /// Whether all output streams are read to their end.
     pub fn is_idle(&self) -> bool {
         self.pipes.is_empty() && self.drains.is_empty()
+    }
+
+    /// Whether any rank's output has passed this starter; `None` if none has, but a stream is still open.
+    pub fn has_output(&self) -> Option<bool> {
+        let has_output = self.pipes.has_output() || self.has_drained_output;
+        if has_output || self.is_idle() { Some(has_output) } else { None }
     }
 
     /// Sets up the streams of an attempt. If one fails, the others are closed again.
@@ -220,6 +228,7 @@ impl RankIo {
         table: &mut AttemptTable,
         control: &mut ControlSocket,
     ) -> bool {
+        self.has_drained_output |= self.drains.chunks_written(key) > 0;
         let is_last = self.drains.on_drained(key);
         if let Some(next) = self.drains.next_early_release()
             && let Some(entry) = table.get(next)

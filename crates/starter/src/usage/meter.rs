@@ -71,14 +71,15 @@ impl AttemptMeter {
         self.reaped
     }
 
-    pub fn reap_main_process(&mut self, pid: Pid, ran_ns: u64) {
+    pub fn reap_main_process(&mut self, pid: Pid, ran_ns: u64, has_succeeded: bool) {
         if self.sampled.rank_peak_bytes > 0 {
             self.inherited_peak_bytes = match getrusage(UsageWho::RUSAGE_SELF) {
                 Ok(usage) => usage.max_rss().unsigned_abs() << 10,
                 Err(_) => 0,
             };
         }
-        if self.is_detailed(ran_ns) {
+        // Whether a failed attempt is restarted depends on its writes.
+        if self.is_detailed(ran_ns) || !has_succeeded {
             self.add(reap_and_count_io(pid));
         } else {
             let _ = reap(WaitTarget::Pid(pid));

@@ -183,12 +183,8 @@ impl JobDraft {
         if let SubtaskSource::Pieces(map) = &job.work {
             map.apply_to_job(subtasks.len(), &mut job.options);
         }
-        let protection = match job.work {
-            SubtaskSource::Commands { .. } => mpi::protection_of_commands(&job, &subtasks, at, &cwd),
-            _ => mpi.protection,
-        };
-        job.options.failure.protects_files = protection == mpi::FileProtection::Always;
-        job.options.failure.protects_launched_mpi = protection == mpi::FileProtection::AfterLauncher;
+        job.options.failure.has_default_restarts = !job.wants_restarts;
+        job.options.failure.protects_files = !job.wants_restarts && mpi.is_unaware_of_dc;
         super::restart_files::apply(&mut job, subtasks.len(), &cwd, at)
             .map_err(JobSetupError::RestartFiles)?;
         job.options.node.mpi = mpi.node_mpi_mode(&job, ranks);

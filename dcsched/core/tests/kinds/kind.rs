@@ -170,7 +170,7 @@ impl Kind {
                 options.failure.keep_going = true;
             }),
             Self::Dcrun | Self::Detached => {
-                spec_with_ranks(nodes).with_options(|options| options.failure.protects_launched_mpi = true)
+                spec_with_ranks(nodes).with_options(|options| options.failure.has_default_restarts = true)
             }
         }
     }

@@ -13,7 +13,7 @@ use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, JobId, NodeId, Target};
-use tracing::{info, warn};
+use tracing::warn;
 
 const REBOOT_FAILURE_CHARS_MAX: usize = 200;
 
@@ -23,7 +23,6 @@ fn is_for_subscribers(report: &FromStarter) -> bool {
         report,
         FromStarter::Ready { .. }
             | FromStarter::CgroupCreated { .. }
-            | FromStarter::LaunchedMpi { .. }
             | FromStarter::Paused { .. }
             | FromStarter::Saved { .. }
             | FromStarter::Work { .. }
@@ -285,8 +284,6 @@ impl Daemon {
                 if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
                     self.accounting.note_reported_end(usage, outcome, ran_ns);
                 }
-                let is_launcher = matches!(report, FromStarter::LaunchedMpi { .. });
-                let unprotected = id.filter(|id| is_launcher && !self.core.jobs().protects_files(*id));
                 self.step_core(ClusterEvent::StarterReport {
                     node,
                     job,
@@ -294,11 +291,6 @@ impl Daemon {
                     seq,
                     report: Box::new(report),
                 })?;
-                if let Some(job) = unprotected
-                    && self.core.jobs().protects_files(job)
-                {
-                    info!(%job, "the job runs an MPI launcher, so it is not restarted without --restarts");
-                }
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 mod back_ends;
 mod basics;
 mod continued_jobs;
+mod effects;
 mod exec_sessions;
 mod failing_host;
 mod faults;

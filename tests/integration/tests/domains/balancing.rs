@@ -46,8 +46,8 @@ fn dynamic_split_survives_a_kill_and_a_resume() {
 }
 
 /// Shell lines for a kernel that never ends a block of more than four cells in the first corner, as the first sample is.
-const STUCK_AT_DEAR_CELL: &str = r#"set -- $DC_BLOCK; echo $DC_BLOCK
-    if [ $1.$2 = 0.0 ] && [ $DC_CELLS -gt 4 ]; then touch stuck; echo busy >&2; exec sleep 1000; fi"#;
+const STUCK_AT_DEAR_CELL: &str = r#"set -- $DC_BLOCK
+    if [ $1.$2 = 0.0 ] && [ $DC_CELLS -gt 4 ]; then exec sleep 1000; fi; echo $DC_BLOCK"#;
 
 #[test]
 fn overdue_block_is_handed_on_and_the_job_resumes() {
@@ -60,8 +60,7 @@ fn overdue_block_is_handed_on_and_the_job_resumes() {
         &format!("{slow_start}\n{STUCK_AT_DEAR_CELL}\n[ $1.$2 != 0.0 ] || [ -e mended ] || exit 3"),
     );
     let line = "-q -n 2 --oversubscribe --domain sea.pbm --split dynamic --result stdout --merge concat:out --merge table:t.csv";
-    let first = test_dir.dcrun(&format!("{line} --json=events --spool job ./k")).run().assert_status(3);
-    first.assert_stderr_line(&["a block was stopped", "twice"]);
+    test_dir.dcrun(&format!("{line} --json=events --spool job ./k")).run().assert_status(3);
     test_dir.dcspool("verify job").run().assert_status(0);
     // A subtask that runs once can give its checkpoints to no other block.
     let events = parse_events(&fs::read_to_string(test_dir.path("events")).unwrap());
@@ -86,6 +85,19 @@ fn no_block_is_stopped_without_results_or_restarts() {
 }
 
 #[test]
+fn no_block_is_stopped_that_has_written_anything() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    for writes in ["echo 1 >>../elsewhere", "mkdir made", "exec 3>>../elsewhere", "echo 1 >&2"] {
+        let job = test_dir.dcrun(
+            "-n 2 --oversubscribe --domain sea.pbm --split dynamic --result stdout --merge concat:out",
+        );
+        let kernel = format!("[ $DC_SUBTASK != 0 ] || {{ {writes}; sleep 1.5; }}; echo $DC_BLOCK");
+        job.shell_kernel(&kernel).run().assert_status(0).assert_stderr_line(&["nothing lost"]);
+    }
+}
+
+#[test]
 fn restarted_scheduler_stops_an_overdue_block_that_it_has_adopted() {
     let Some(mut cluster) = TestCluster::start("overdue", ClusterSpec::new(2, 1).lease_ms(20_000)) else {
         return;
@@ -93,10 +105,23 @@ fn restarted_scheduler_stops_an_overdue_block_that_it_has_adopted() {
     let shared = cluster.net.shared_dir().to_owned();
     fs::write(shared.join("sea.pbm"), sea()).unwrap();
     // Until the restart no block gives a result, so none is stopped.
-    let script = format!("{STUCK_AT_DEAR_CELL}\nuntil [ -e go ]; do sleep 0.02; done");
-    let line = "-n 2 --domain sea.pbm --detach --split dynamic --result stdout --merge concat:out sh -c";
-    let id = cluster.command(0, "dcrun").args(line).arg(&script).run().assert_status(0).stdout;
-    dc_integration::until("the dear block", || fs::metadata(shared.join("stuck")).ok());
+    // The files lie outside the working directory, in which any change would count as a block's.
+    let script = format!(
+        "mkdir -p $MARKS/begun$DC_SUBTASK\n{STUCK_AT_DEAR_CELL}\nuntil [ -e $MARKS/go ]; do sleep 0.02; done"
+    );
+    let work = shared.join("work");
+    fs::create_dir(&work).unwrap();
+    let line =
+        "-n 2 --domain sea.pbm --detach --split dynamic --result stdout --merge concat:out -D work sh -c";
+    let id = cluster
+        .command(0, "dcrun")
+        .args(line)
+        .arg(&script)
+        .env("MARKS", &shared)
+        .run()
+        .assert_status(0)
+        .stdout;
+    dc_integration::until("the dear block", || fs::metadata(shared.join("begun0")).ok());
     cluster.restart_dcsched();
     fs::write(shared.join("go"), "").unwrap();
     cluster.command(0, "dcrun").args(&format!("--attach {}", id.trim())).run().assert_status(0);

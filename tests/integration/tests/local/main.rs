@@ -29,3 +29,4 @@ mod starter_death;
 mod stdin;
 mod streams;
 mod terminal;
+mod unasked_restarts;

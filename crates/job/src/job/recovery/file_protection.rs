@@ -1,38 +1,56 @@
-//! Protects output files from reruns. An MPI program that does not use dc would restart from its beginning and
-//! overwrite its files. Its job fails instead, unless the attempt is known to have written none. docs/design/job-states.md has
-//! the table.
+//! The one rule for repeating an attempt unasked. A program that starts again from its beginning repeats its output and
+//! its changes to files, so its subtask fails instead, unless the repetition is known to be harmless.
+//! docs/design/job-states.md has the table.
 
 use crate::job::handlers::{JobAttemptEnd, SIGTERM};
 use crate::job::{Job, JobAction, JobPhase, SubtaskPhase};
 use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, SubtaskId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Node reports that decide whether a rerun is safe. Not durable: without a report, an attempt is assumed to have
-/// written files.
+/// Why an attempt has ended before its work was done.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Interruption {
+    /// The program or its starter has failed or was killed.
+    Failure,
+    /// Its node is lost, or dc has taken its cores.
+    Eviction,
+}
+
+/// Node reports that decide whether a restart is harmless. They are not durable: without a report, an attempt is assumed
+/// to have written files.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct RerunEvidence {
-    uses_checkpoints: bool,
-    has_launched_mpi: bool,
-    /// The last attempt of each subtask that wrote no files.
-    without_files: BTreeMap<SubtaskId, Attempt>,
+    /// The subtasks that use checkpoints. The lines of `--commands` are different programs, so each counts by itself.
+    with_checkpoints: BTreeSet<SubtaskId>,
+    /// The last attempt of each subtask that wrote no files, and whether it wrote output.
+    without_files: BTreeMap<SubtaskId, (Attempt, FileFootprint)>,
     /// The subtask that has failed because it was not run again.
     refused_subtask: Option<SubtaskId>,
 }
 
 impl Job {
     /// Whether an attempt that may have written files would not be run again after it was lost or stopped. Only a node
-    /// knows whether a program has restart files, so such a job is protected after its own failures alone.
+    /// knows whether a program has restart files, so a job that names some is protected after its own failures alone.
     #[must_use]
     pub fn protects_files(&self) -> bool {
-        self.protects_files_after_failure() && !self.spec.options.failure.has_restart_files
+        let failure = &self.spec.options.failure;
+        failure.protects_files && !failure.has_restart_files && !self.uses_checkpoints(SubtaskId(0))
     }
 
-    fn protects_files_after_failure(&self) -> bool {
-        let failure = &self.spec.options.failure;
-        (failure.protects_files || failure.protects_launched_mpi && self.rerun_evidence.has_launched_mpi)
-            && !self.rerun_evidence.uses_checkpoints
-            && self.durable.gang.as_ref().is_none_or(|shared| shared.checkpoints.is_none())
+    /// Whether a failed attempt of this subtask would be restarted only if its node reports that it has written nothing.
+    #[must_use]
+    pub fn needs_evidence_for_restart(&self, subtask: SubtaskId) -> bool {
+        self.spec.options.restarts_need_evidence() && !self.uses_checkpoints(subtask)
+    }
+
+    fn uses_checkpoints(&self, subtask: SubtaskId) -> bool {
+        let reported = &self.rerun_evidence.with_checkpoints;
+        if let Some(gang) = &self.durable.gang {
+            return gang.checkpoints.is_some() || !reported.is_empty();
+        }
+        let stored = self.durable.subtasks.get(subtask.index());
+        matches!(stored, Some(entry) if entry.checkpoints.is_some()) || reported.contains(&subtask)
     }
 
     /// The subtask that was not run again, in order to protect its files.
@@ -41,20 +59,21 @@ impl Job {
     }
 
     pub(crate) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: FileFootprint) {
-        let is_relevant = self.protects_files_after_failure() || footprint == FileFootprint::LaunchedMpi;
-        if !is_relevant || !self.accepts_reports_of(subtask, attempt) {
+        if !self.needs_evidence_for_restart(subtask) || !self.accepts_reports_of(subtask, attempt) {
             return;
         }
         match footprint {
             FileFootprint::MayHaveWritten => {}
-            FileFootprint::NoFiles => drop(self.rerun_evidence.without_files.insert(subtask, attempt)),
-            FileFootprint::UsesCheckpoints => self.rerun_evidence.uses_checkpoints = true,
-            FileFootprint::LaunchedMpi => self.rerun_evidence.has_launched_mpi = true,
+            FileFootprint::NoFiles | FileFootprint::OnlyOutput => {
+                self.rerun_evidence.without_files.insert(subtask, (attempt, footprint));
+            }
+            FileFootprint::UsesCheckpoints => {
+                self.rerun_evidence.with_checkpoints.insert(subtask);
+            }
         }
     }
 
-    /// Infers from the way an attempt ended whether it may have written files or uses checkpoints. Works also with
-    /// nodes of an earlier release.
+    /// Infers from the way an attempt ended whether it may have written files or uses checkpoints.
     pub(crate) fn infer_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &JobAttemptEnd) {
         if end.checkpoint.is_some() {
             self.on_footprint(subtask, attempt, FileFootprint::UsesCheckpoints);
@@ -63,19 +82,26 @@ impl Job {
         }
     }
 
-    /// Decides whether a subtask whose attempt is over must not run again, nor its gang, because that could overwrite
-    /// its files.
-    pub(crate) fn refuses_rerun(&mut self, subtask: SubtaskId) -> bool {
+    /// Decides whether a subtask whose attempt is over must not run again, nor its gang.
+    pub(crate) fn refuses_rerun(&mut self, subtask: SubtaskId, interruption: Interruption) -> bool {
         let attempt = self.durable.subtasks[subtask.index()].attempt;
         let is_asked_for = self.is_requeued(subtask, attempt) && !self.rules.is_preempted;
-        if !self.protects_files_after_failure() || self.durable.phase != JobPhase::Running || is_asked_for {
+        let needs_evidence = match interruption {
+            Interruption::Failure => self.needs_evidence_for_restart(subtask),
+            Interruption::Eviction => self.protects_files(),
+        };
+        if !needs_evidence || self.durable.phase != JobPhase::Running || is_asked_for {
             return false;
         }
-        let may_have_written = |id: &SubtaskId| {
-            self.durable.subtasks[id.index()].phase == SubtaskPhase::Computing
-                && self.rerun_evidence.without_files.get(id) != Some(&attempt)
+        let is_harmless = |id: &SubtaskId| match self.rerun_evidence.without_files.get(id) {
+            _ if self.durable.subtasks[id.index()].phase != SubtaskPhase::Computing => true,
+            Some((reported, _)) if *reported != attempt => false,
+            // Slurm repeats the output of a job that it requeues too.
+            Some((_, FileFootprint::OnlyOutput)) => interruption == Interruption::Eviction,
+            Some(_) => true,
+            None => false,
         };
-        let refuses = self.subtasks_restarted_with(subtask).iter().any(may_have_written);
+        let refuses = !self.subtasks_restarted_with(subtask).iter().all(is_harmless);
         if refuses {
             self.rerun_evidence.refused_subtask.get_or_insert(subtask);
         }
@@ -90,7 +116,12 @@ impl Job {
         out: &mut Vec<JobAction>,
     ) -> bool {
         let crate::job::DurableSubtaskState { phase, attempt, .. } = self.durable.subtasks[subtask.index()];
-        if phase != SubtaskPhase::Computing || !self.protects_files() || !self.refuses_rerun(subtask) {
+        // With restart files only the node could have told whether the program has written some.
+        let interruption = match why {
+            GiveUp::StarterLost if !self.spec.options.failure.has_restart_files => Interruption::Failure,
+            _ => Interruption::Eviction,
+        };
+        if phase != SubtaskPhase::Computing || !self.refuses_rerun(subtask, interruption) {
             return false;
         }
         let outcome = match why {

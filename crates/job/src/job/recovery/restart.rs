@@ -1,5 +1,6 @@
 //! The restart policy: whether a subtask runs again after its attempt failed.
 
+use super::file_protection::Interruption;
 use crate::job::{DurableSubtaskState, Job, JobAction};
 use dc_model::job::FailurePolicy;
 use dc_model::{LaunchStage, Outcome, Restart, RestartCause, RestartCauseSet, SubtaskId};
@@ -21,7 +22,8 @@ impl Job {
             return true;
         }
         let failures = failures.saturating_sub(self.durable.sizes.raised_limits(subtask).excused_failures);
-        let retry = should_retry(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask)
+        let retry = should_retry(&policy, outcome, advanced, failures)
+            && !self.refuses_rerun(subtask, Interruption::Failure)
             || !advanced && failures <= policy.restarts && self.may_blame_restart_file(subtask, outcome);
         if retry {
             self.raise_time_limit(subtask, outcome, out);

@@ -1,15 +1,13 @@
 //! Grants for `--split dynamic`. A block is cut and granted when a core is free or soon will be, so that it is sized by the
-//! newest times. An overdue block is stopped, and its cells are granted anew.
+//! newest times. An overdue block that has written nothing is stopped, and its cells are granted anew.
 
 use crate::dynamic_split::BlockCutter;
 use crate::job::event::JobAction;
 use crate::job::{DurableJobState, Job, JobPhase, JobSpec, SubtaskPhase};
 use dc_model::job::{BlockSplit, JobOptions, StdinOption};
+use dc_model::wire::KILL_IF_NOTHING_WRITTEN;
 use dc_model::{Attempt, GiveUp, Record, RestartCause, SubtaskId, Tick};
 use std::sync::Arc;
-
-/// Nothing of an overdue block is kept, so it gets no time to save.
-const SIGKILL: u8 = 9;
 
 /// The cutter of a job in this state; `None` if its blocks are fixed.
 pub(crate) fn block_cutter(spec: &JobSpec, durable: &DurableJobState) -> Option<Box<BlockCutter>> {
@@ -35,8 +33,7 @@ pub(crate) fn block_cutter(spec: &JobSpec, durable: &DurableJobState) -> Option<
 
 /// Whether a job's options let its overdue blocks be stopped: a block that was killed would run again, and its cells
 /// need nothing that belongs to its subtask. The kernel must also have handed a result to dc.
-#[must_use]
-pub fn may_stop_blocks(options: &JobOptions) -> bool {
+fn may_stop_blocks(options: &JobOptions) -> bool {
     let failure = &options.failure;
     !options.region_cells.is_empty()
         && failure.restarts > 0
@@ -51,7 +48,7 @@ pub fn next_block_check(job: &Job) -> Option<Tick> {
     let cutter = job.cutter.as_ref()?;
     let is_launching = job.durable.phase == JobPhase::Running && !job.is_paused && !job.rules.is_held;
     // Near the end of its run a job saves its blocks, and starts few new ones.
-    if !is_launching || job.protects_files() || job.live.horizon_ns.is_some() {
+    if !is_launching || job.live.horizon_ns.is_some() {
         return None;
     }
     cutter.next_check()
@@ -66,7 +63,12 @@ pub(crate) fn stop_overdue_blocks(job: &mut Job, out: &mut Vec<JobAction>) {
     for subtask in cutter.overdue_blocks(job.now, has_other_work) {
         let Some(running) = job.live.running(subtask) else { continue };
         let node_share = running.placement.node_share;
-        out.push(JobAction::Stop { subtask, attempt: running.attempt, node_share, signal: SIGKILL });
+        out.push(JobAction::Stop {
+            subtask,
+            attempt: running.attempt,
+            node_share,
+            signal: KILL_IF_NOTHING_WRITTEN,
+        });
     }
 }
 
@@ -96,7 +98,7 @@ pub(crate) fn try_hand_on_block(
     attempt: Attempt,
     out: &mut Vec<JobAction>,
 ) -> bool {
-    if job.is_cancelled(subtask) || job.protects_files() {
+    if job.is_cancelled(subtask) {
         return false;
     }
     let Some(cutter) = &mut job.cutter else { return false };

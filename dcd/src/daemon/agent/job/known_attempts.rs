@@ -1,7 +1,7 @@
 //! The attempts of a starter as dcd has seen them pass, so that dcd can speak for a starter that hangs in a file system.
 
 use dc_model::cluster::node::HeldAttempt;
-use dc_model::wire::{AttemptLaunch, FromStarter, ToStarter};
+use dc_model::wire::{AttemptLaunch, FromStarter, KILL_IF_NOTHING_WRITTEN, ToStarter};
 use dc_model::{Attempt, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -57,7 +57,7 @@ impl KnownAttempts {
         match order {
             ToStarter::Launch(launch) => self.on_launch(launch),
             ToStarter::Gang(gang) => gang.ranks.iter().flatten().for_each(|launch| self.on_launch(launch)),
-            ToStarter::Stop { subtask, attempt, .. } => {
+            ToStarter::Stop { subtask, attempt, signal } if *signal != KILL_IF_NOTHING_WRITTEN => {
                 if matches!(self.held.get(&(*subtask, *attempt)), Some(held) if !held.ended) {
                     self.stopping.insert((*subtask, *attempt));
                 }

@@ -294,7 +294,6 @@ impl<C: StarterChannel> NodeJob<C> {
             // If this message is lost, the starter repeats it.
             FromStarter::Fence(_)
             | FromStarter::Paused { .. }
-            | FromStarter::LaunchedMpi { .. }
             | FromStarter::Usage(_)
             | FromStarter::Silences(_)
             | FromStarter::Stacks { .. }

@@ -153,10 +153,6 @@ impl LocalBackend {
                     std::ffi::OsString::from_vec(dir).into(),
                 ));
             }
-            FromStarter::LaunchedMpi { subtask, attempt } => {
-                let footprint = FileFootprint::LaunchedMpi;
-                self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
-            }
             FromStarter::Usage(sample) => {
                 if let Some(recorder) = &mut self.reporter.usage_recorder {
                     recorder.on_sample(&sample, &self.job, self.silences.describe(&self.job));
@@ -238,16 +234,17 @@ impl LocalBackend {
             (StarterDisconnect::Ended, None) => "closed its socket".to_owned(),
         };
         self.reporter.print_held_notices();
-        let mut uses_checkpoints = false;
+        let mut is_restart_refused = false;
         for rank_slot in self.job.all_running() {
             if self.slots.read(rank_slot.rank).is_some_and(|slot| slot.uses_checkpoints()) {
                 let (subtask, attempt, footprint) =
                     (rank_slot.subtask, rank_slot.attempt, FileFootprint::UsesCheckpoints);
                 self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
-                uses_checkpoints = true;
+            } else if !self.reporter.record.options.failure.has_restart_files {
+                is_restart_refused |= self.job.needs_evidence_for_restart(rank_slot.subtask);
             }
         }
-        self.reporter.report_starter_lost(pid, &how, self.job.protects_files() && !uses_checkpoints);
+        self.reporter.report_starter_lost(pid, &how, is_restart_refused);
         self.measure_lost_attempts();
         self.events.push_back(JobEvent::StarterLost);
     }

@@ -23,7 +23,6 @@ use dc_model::syntax::size;
 use dc_model::{MpiFamily, exit};
 pub(crate) use gang_fit::check_gang;
 pub(crate) use programs::build_mpmd_subtasks;
-pub(crate) use protection::FileProtection;
 use recognise::{DetectedMpi, recognise};
 pub(crate) use self_contained::is_self_contained;
 use std::ffi::{OsStr, OsString};
@@ -180,7 +179,8 @@ pub(crate) struct MpiLaunchDecision {
     pub warning: Option<String>,
     /// Whether the kernel is known not to call MPI_Comm_spawn.
     cannot_spawn: bool,
-    pub protection: FileProtection,
+    /// Whether the ranks are one MPI job that shows no sign of using dc.
+    pub is_unaware_of_dc: bool,
     pub contained: containers::ContainedProgram,
 }
 
@@ -232,27 +232,9 @@ pub(crate) fn decide_job_launch(
             )
         });
     }
-    decision.protection =
-        protection::decide_file_protection(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
+    decision.is_unaware_of_dc =
+        decision.launcher.is_some() && protection::is_unaware_of_dc(job, &scripts, paths);
     Ok(decision)
-}
-
-/// Decides whether a `--commands` job protects its files from being overwritten by restarts. `cwd` is the ranks'
-/// working directory.
-pub(crate) fn protection_of_commands(
-    job: &NewJobRequest,
-    commands: &dc_model::job::JobSubtasks,
-    at: &ProcessEnv,
-    cwd: &Path,
-) -> FileProtection {
-    let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    let paths = wrapped::ProgramSearchPaths {
-        path: at.var("PATH"),
-        library_path: &library_path,
-        cwd,
-        vars: &at.vars,
-    };
-    protection::decide_commands_protection(job, commands, paths)
 }
 
 /// Finds the programs of an MPMD job: as in mpirun, `:` starts another one. For a non-MPI kernel `:` is an argument. A

@@ -23,7 +23,6 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 enum ConsoleCommand {
     PrintMessage(String),
-    PrintNoteOnOutput(&'static str),
     PrintCounters {
         is_whole: bool,
     },
@@ -142,11 +141,6 @@ impl ConsoleHandle {
     /// Prints the totals of the Hadoop counters that ranks have reported.
     pub(crate) fn print_counters(&self, is_whole: bool) {
         self.send_command(ConsoleCommand::PrintCounters { is_whole });
-    }
-
-    /// Prints a dcrun message once a rank has printed anything.
-    pub(crate) fn print_note_on_output(&self, text: &'static str) {
-        self.send_command(ConsoleCommand::PrintNoteOnOutput(text));
     }
 
     #[must_use]

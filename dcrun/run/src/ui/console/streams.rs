@@ -22,7 +22,6 @@ pub(crate) struct ConsoleStreams {
     label: Option<usize>,
     /// The first failure to write standard output, until it is taken.
     failure: Option<io::Error>,
-    has_rank_output: bool,
     pub hadoop_counters: crate::map::counters::HadoopCounters,
 }
 
@@ -47,25 +46,18 @@ impl ConsoleStreams {
             is_same_file,
             label,
             failure,
-            has_rank_output: false,
             hadoop_counters: Default::default(),
         }
     }
 
     /// Appends a piece of a rank's output.
     pub(crate) fn push_rank_output(&mut self, piece: &OutputFrame) {
-        self.has_rank_output |= !piece.bytes.is_empty();
         let label = self.label;
         let (buffer, cursor) = self.buffer_for(piece.is_stderr);
         match label {
             Some(width) => cursor.append_labelled(buffer, piece, width),
             None => cursor.append_plain(buffer, piece),
         }
-    }
-
-    /// Whether a rank has printed anything so far.
-    pub(crate) fn has_rank_output(&self) -> bool {
-        self.has_rank_output
     }
 
     /// Appends raw bytes that are not rank output.

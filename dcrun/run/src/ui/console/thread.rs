@@ -33,8 +33,6 @@ pub(crate) struct ConsoleThread<F> {
     bar: Option<TerminalProgressBar>,
     /// The subtasks and cells that were done at the last progress line.
     shown_work: Option<(u64, u64)>,
-    /// A message that waits for the first output of a rank.
-    note_on_output: Option<&'static str>,
     events: EventSink,
     started_at: Instant,
     /// Whether messages have timestamps, because they go to a file or a mail and are read later.
@@ -59,7 +57,6 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
             style: setup.style,
             bar: None,
             shown_work: None,
-            note_on_output: None,
             events: setup.events,
             started_at: setup.started_at,
             has_timestamps: !super::can_draw_progress_bar(),
@@ -78,11 +75,6 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
                 finish |= self.on_command(command, &mut buffer);
             }
             let ended = self.read_starter_output(&mut buffer);
-            if self.streams.has_rank_output()
-                && let Some(text) = self.note_on_output.take()
-            {
-                self.print_message(text);
-            }
             if finish {
                 self.bar.take().iter().for_each(TerminalProgressBar::clear);
             }
@@ -148,7 +140,6 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
                     self.print_message(&line);
                 }
             }
-            ConsoleCommand::PrintNoteOnOutput(text) => self.note_on_output = Some(text),
             ConsoleCommand::Event(line) => match self.events {
                 EventSink::Stderr => self.streams.push_messages(|out| out.extend_from_slice(&line)),
                 EventSink::File(ref mut file) => file.push(&line),

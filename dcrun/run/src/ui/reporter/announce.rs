@@ -171,8 +171,6 @@ impl Reporter {
             Some(entry) => (entry.next_restart_point(), entry.failures <= spec.options.failure.restarts),
             None => (NextRestartPoint::Beginning, false),
         };
-        let may_protect_files =
-            spec.options.failure.protects_files || spec.options.failure.protects_launched_mpi;
         let then = match (retry, outcome) {
             (true, _) if job.is_stopping() => AfterFailure::Stopping,
             (true, _) => AfterFailure::Restart(from),
@@ -190,7 +188,9 @@ impl Reporter {
                     _ => AfterFailure::NotInRestartOn(spec.options.failure.restart_on),
                 }
             }
-            (false, _) if may_protect_files && has_restarts => AfterFailure::FilesProtected,
+            (false, _) if spec.options.restarts_need_evidence() && has_restarts => {
+                AfterFailure::FilesProtected
+            }
             (false, _) => AfterFailure::NoRestartsLeft(spec.options.failure.restarts),
         };
         let has_restart_files = spec.options.failure.has_restart_files;
@@ -290,11 +290,11 @@ impl Reporter {
         self.emit_event(|| JsonEvent::Stopping { reason: stop_reason_name(*reason) });
     }
 
-    pub(crate) fn report_starter_lost(&self, pid: i32, how: &str, protects_files: bool) {
+    pub(crate) fn report_starter_lost(&self, pid: i32, how: &str, is_restart_refused: bool) {
         let job = &self.job;
         let running = job.all_running_attempts().len() as u64;
         let ranks = format::plural(running, "rank", "ranks");
-        let then = if job.durable().phase == JobPhase::Running && !(protects_files && running > 0) {
+        let then = if job.durable().phase == JobPhase::Running && !is_restart_refused {
             "restarting the starter and its ranks"
         } else {
             "the starter is not restarted"

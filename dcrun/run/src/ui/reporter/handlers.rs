@@ -9,7 +9,6 @@ use crate::signals::{SignalAction, suspend_self};
 use crate::ui::events::JsonEvent;
 use crate::ui::show::failure;
 use dc_client::replica::{InconsistentRecordError, PlacedAttempt, ReplicaEndedAttempt};
-use dc_job::job::may_stop_blocks;
 use dc_model::cluster::data::NO_REPLICATION_NOTICE;
 use dc_model::job::TimeLimitWarning;
 use dc_model::wire::{FromStarter, StarterHello};
@@ -146,27 +145,8 @@ impl Reporter {
                 placed.rank, placed.subtask, placed.attempt
             ));
         }
-        if why == GiveUp::Stopped && may_stop_blocks(&self.record.options) && !self.job.is_stopping() {
-            self.report_stopped_block();
-        }
         if is_reported {
             self.on_attempt_ended(ended, Outcome::Signalled(SIGKILL), true);
-        }
-    }
-
-    /// Says once that a dynamic split repeats cells. With `-q` that is said only if ranks may have printed anything.
-    fn report_stopped_block(&mut self) {
-        let text =
-            "a block was stopped, and its cells are computed again: what it has printed may appear twice";
-        if std::mem::replace(&mut self.has_stopped_block, true) {
-            return;
-        }
-        let streams = &self.record.options.streams;
-        let has_output_files = streams.file_patterns().next().is_some();
-        if self.run_options.verbosity > Verbosity::Quiet || has_output_files {
-            self.print(text);
-        } else {
-            self.console.print_note_on_output(text);
         }
     }
 

@@ -107,7 +107,6 @@ pub(crate) struct Reporter {
     pending_ends: BTreeMap<SubtaskId, handlers::ReportedAttemptEnd>,
     /// Starters' notices that are held back under `-q`, and printed only if an attempt fails.
     held_notices: Vec<String>,
-    has_stopped_block: bool,
     /// Why the job is stopped, once it is.
     pub stop_reason: Option<StopReason>,
     /// Handle that stops the merge command. `merge_kill_deadline_ns` is when that command is killed if it has not
@@ -211,7 +210,6 @@ impl Reporter {
             usage_recorder: None,
             pending_ends: BTreeMap::new(),
             held_notices: Vec::new(),
-            has_stopped_block: false,
             stop_reason: None,
             merge_stopper: exec::MergeStopper::default(),
             merge_kill_deadline_ns: None,

@@ -1,5 +1,5 @@
-//! Jobs that are not rerun because they would overwrite their files (see the job's `file_protection` module): what the
-//! cluster sends them, and how they end.
+//! Jobs that are not restarted over what they have written (see the job's `file_protection` module): what the cluster
+//! sends them, and how they end.
 
 use crate::cluster::request::Request;
 use crate::cluster::state::entries::JobEntry;
@@ -26,6 +26,11 @@ impl Jobs<'_> {
     pub fn protects_files(self, id: JobId) -> bool {
         matches!(self.decoded_job(id), Some(job) if job.protects_files())
     }
+
+    /// Whether a job's failed attempts are restarted only if their nodes report that this is harmless.
+    pub(crate) fn restarts_need_evidence(self, id: JobId) -> bool {
+        matches!(self.decoded_job(id), Some(job) if job.spec().options.restarts_need_evidence())
+    }
 }
 
 /// Notifies a job of the ranks whose progress reports show that they use checkpoints.
@@ -35,14 +40,15 @@ pub(crate) fn record_use_of_checkpoints(
     progress: &[RankProgress],
     polls_for_checkpoints: bool,
 ) -> Option<Request> {
-    if !jobs.protects_files(id) {
-        return None;
-    }
+    let job = jobs.decoded_job(id)?;
     let mut events = Vec::new();
     for &RankProgress { subtask, attempt, checkpoints, .. } in progress {
-        if polls_for_checkpoints || checkpoints > 0 {
+        if (polls_for_checkpoints || checkpoints > 0) && job.needs_evidence_for_restart(subtask) {
             events.push(JobEvent::Footprint { subtask, attempt, footprint: FileFootprint::UsesCheckpoints });
         }
+    }
+    if events.is_empty() {
+        return None;
     }
     Some(Request::StepJob { job: id, events })
 }

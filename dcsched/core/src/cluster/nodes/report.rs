@@ -87,10 +87,6 @@ impl Cluster {
             FromStarter::Work { attempt, ranks } => {
                 self.step_job(now, id, JobEvent::RankWork { attempt, ranks }, out)
             }
-            FromStarter::LaunchedMpi { subtask, attempt } => {
-                let footprint = FileFootprint::LaunchedMpi;
-                self.step_job(now, id, JobEvent::Footprint { subtask, attempt, footprint }, out);
-            }
             FromStarter::Paused { length_ns, age_ns } => {
                 let effects = &mut self.tables.effects(out);
                 self.downtime.on_pause_reported(effects, now, node, id, (length_ns, age_ns));

@@ -59,92 +59,19 @@ fn file_change_by_unaware_mpi_program_prevents_restart() {
 }
 
 #[test]
-fn plain_job_that_starts_mpi_program_is_not_rerun_over_files() {
-    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
-    test_dir.write_script("outer", "./wrapper \"$@\"");
-    test_dir.write_script("assigned", "MODEL=./unaware\n\"$MODEL\" \"$@\"");
-    test_dir.write_script("exported", "${PROGRAM} \"$@\"");
-    for script in ["./wrapper", "./outer", "./assigned", "./exported"] {
-        let dcrun =
-            test_dir.dcrun(&format!("{script} dies")).arg("echo 1 >state").env("PROGRAM", "./unaware");
-        let _ = dcrun.run().assert_status(137).assert_stderr_line(&REFUSED);
-    }
-}
-
-#[test]
-fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
+fn mpi_job_that_only_hands_over_a_result_or_has_printed_is_not_restarted() {
     let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     test_dir.write_script("model", "./unaware dies 'echo 1 >state'");
     test_dir.write_script("reports", "./model && echo 1 | dcspool result");
-    test_dir.write_script("pipes", "./unaware dies 'echo 1 >state' | dcspool result; exit 137");
     test_dir.write_script("progress", "dcspool progress 1; ./model");
-    test_dir
-        .write_script("inner", "dcrun -q --oversubscribe -n 2 ./unaware dies 'echo 1 >state' 2>/dev/null");
-    test_dir.write("list", "a 1\n");
-    test_dir.write("mask.pbm", "P1\n2 2\n1 1 1 1\n");
-    test_dir.write("direct", "true\n./unaware dies 'echo 1 >state'\n");
-    test_dir.write("nested", "./model\n");
-    for options in [
-        "--subtasks list ./model",
-        "--commands direct",
-        "--commands nested",
-        "--merge concat:all ./reports",
-        "-n 2 --oversubscribe --mpi=native ./reports",
-        "-n 2 --oversubscribe --mpi=native ./pipes",
-        "./progress",
-        "-n 2 --oversubscribe --mpi=native ./progress",
-        "-n 1 --domain mask.pbm ./model",
-        "--mpi=none ./model",
-        "--mpi=none ./unaware dies date>state",
-        "./inner",
-    ] {
-        let done = test_dir.dcrun(options).run().assert_status(137).assert_stderr_line(&REFUSED);
+    test_dir.write_script("prints", "echo begins; ./unaware dies");
+    for options in
+        ["--merge concat:all ./reports", "./progress", "./prints", "-o out ./prints", "-o out.%t ./prints"]
+    {
+        let dcrun = test_dir.dcrun(&format!("-n 2 --oversubscribe --mpi=native {options}"));
+        let done = dcrun.run().assert_status(137).assert_stderr_line(&REFUSED);
         assert!(!done.stdout_text().contains("attempt 2"), "{options}");
     }
-
-    test_dir.write_script("saves", "./model && echo 1 | dcspool save --step 1");
-    test_dir.write("serial", "echo 1 >state; [ $DC_ATTEMPT = 2 ] || kill -9 $$; echo attempt 2 runs\n");
-    for options in ["./saves", "--commands serial", "--restarts 1 --commands direct"] {
-        assert!(
-            test_dir.dcrun(options).run().assert_status(0).stdout_text().contains("attempt 2 runs"),
-            "{options}"
-        );
-    }
-}
-
-#[test]
-fn hidden_mpi_launcher_is_detected_at_run_time() {
-    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
-    test_dir.write(
-        "hidden",
-        "mpiexec.hydra -n 2 ./unaware dies 'echo 1 >state; until [ -e go ]; do sleep 0.05; done'",
-    );
-    test_dir.write_script("k", "eval \"$(cat hidden)\" || exit 137");
-    let dcrun = test_dir.dcrun("./k").env("DC_LOG", "debug").start();
-    dcrun.wait_for_stderr("LaunchedMpi");
-    test_dir.write("go", "");
-    let done = dcrun.finish().assert_status(137).assert_stderr_line(&REFUSED);
-    assert!(!done.stdout_text().contains("attempt 2"));
-    assert!(
-        test_dir.dcrun("--restarts 1 ./k").run().assert_status(0).stdout_text().contains("attempt 2 runs")
-    );
-}
-
-#[test]
-fn hidden_mpi_job_is_not_repeated_after_a_lost_node() {
-    let Some(mut cluster) = cluster("an mpirun that no file names", 3000) else { return };
-    let shared = cluster.net.shared_dir().to_owned();
-    fs::write(shared.join("hidden"), "mpiexec.hydra -n 2 ./unaware saves 'echo $DC_ATTEMPT >state'").unwrap();
-    fs::write(shared.join("k"), "eval \"$(cat hidden)\"").unwrap();
-    let _ = cluster.command(0, "dcctl").args("drain n1").run().assert_status(0);
-    let dcrun = cluster.command(0, "dcrun").args("sh k").start();
-    until("the program's file", || shared.join("state").exists().then_some(()));
-    until("the scheduler's notice", || cluster.daemon_logs().contains("runs an MPI launcher").then_some(()));
-    let _ = cluster.command(0, "dcctl").args("resume n1").run().assert_status(0);
-    cluster.net.isolate(1);
-    let done = dcrun.finish().assert_status(125);
-    assert!(REFUSED.iter().all(|part| done.stderr.contains(part)), "{}", done.stderr);
-    assert_eq!(fs::read_to_string(shared.join("state")).unwrap(), "1\n");
 }
 
 #[test]
