@@ -224,7 +224,7 @@ fn shared_output_file_survives_starter_and_dcd_kills() {
         go.display()
     );
     let running = cluster
-        .dcrun("-q -N 2 -n 4 --subtasks list -o all.txt")
+        .dcrun("-q -N 2 -n 4 --restarts 3 --subtasks list -o all.txt")
         .shell_kernel(&printing_kernel(0, &then))
         .start();
     let text = || fs::read_to_string(&all).unwrap();

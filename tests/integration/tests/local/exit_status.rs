@@ -65,7 +65,11 @@ fn ranks_stopped_by_dc_do_not_affect_exit_status() {
 #[test]
 fn only_final_attempts_affect_exit_status() {
     let test_dir = TestDir::new();
-    test_dir.dcrun("-n 2").shell_kernel("[ $DC_ATTEMPT -gt 1 ] || kill -9 $$").run().assert_status(0);
+    test_dir
+        .dcrun("-n 2 --restarts 3")
+        .shell_kernel("[ $DC_ATTEMPT -gt 1 ] || kill -9 $$")
+        .run()
+        .assert_status(0);
 }
 
 #[test]
@@ -112,7 +116,7 @@ fn unexecutable_program_exits_with_126() {
 fn program_removed_between_launches_is_reported() {
     let test_dir = TestDir::new();
     test_dir.write_script("k", r#"rm "$0"; kill -9 $$"#);
-    let done = test_dir.dcrun("-n 1 ./k").run();
+    let done = test_dir.dcrun("-n 1 --restarts 1 ./k").run();
     assert!([127, 137].contains(&done.code()), "{done}");
     test_dir.assert_no_processes();
 }

@@ -112,7 +112,11 @@ fn restarted_attempt_appends_to_output_file() {
     for name in ["own.%T", "shared"] {
         let file = name.replace("%T", "0");
         test_dir.write(&file, "of an earlier job\n");
-        test_dir.dcrun(&format!("-q -n 1 -o {name}")).shell_kernel(DYING_KERNEL).run().assert_status(0);
+        test_dir
+            .dcrun(&format!("-q -n 1 --restarts 1 -o {name}"))
+            .shell_kernel(DYING_KERNEL)
+            .run()
+            .assert_status(0);
         let expected = "begin 1\nopen 1\n-- dcrun: subtask 0, attempt 2 --\nbegin 2\nopen 2";
         assert_eq!(text(&test_dir, &file), expected, "{name}");
     }
@@ -167,7 +171,7 @@ fn new_starter_appends_to_output_file() {
         let script =
             r#"echo "attempt $DC_ATTEMPT"; echo "start" >>"$NOTES"; until [ -e go ]; do sleep 0.01; done"#;
         let seen = test_dir.logged("start").len();
-        let run = test_dir.dcrun(&format!("-n 1 --restarts 0 -o {name}")).shell_kernel(script).start();
+        let run = test_dir.dcrun(&format!("-n 1 --restarts 1 -o {name}")).shell_kernel(script).start();
         let _ = test_dir.wait_for_logged("start", seen + 1);
         process::signal(run.wait_for_child("dc-starter").pid, Signal::SIGKILL);
         let _ = test_dir.wait_for_logged("start", seen + 2);

@@ -51,7 +51,7 @@ fn killed_rank_resumes_from_its_last_checkpoint() {
 fn rank_without_checkpoint_restarts_from_scratch() {
     let test_dir = TestDir::new();
     let done = test_dir
-        .dcrun("-n 1")
+        .dcrun("-n 1 --restarts 3")
         .shell_kernel(r#"echo "start $DC_ATTEMPT" >>"$NOTES"; [ $DC_ATTEMPT = 2 ] || kill -9 $$"#);
     let done = done.run().assert_status(0).assert_stderr_line(&["subtask 0", "signal 9", "beginning"]);
     assert_eq!(test_dir.logged("start").len(), 2, "{done}");
@@ -103,13 +103,13 @@ fn error_exit_after_reported_progress_is_retried() {
     test_dir.write("list", "a 100\n");
     let script =
         r#"echo start >>"$NOTES"; dcspool progress $((DC_ATTEMPT < 3 ? DC_ATTEMPT * 10 : 20)); exit 4"#;
-    test_dir.dcrun("--subtasks list").shell_kernel(script).run().assert_status(4);
+    test_dir.dcrun("--subtasks list --restarts 3").shell_kernel(script).run().assert_status(4);
     assert_eq!(test_dir.logged("start").len(), 3, "10, 20, and no further");
 }
 
 #[test]
 fn restart_count_is_limited() {
-    for (option, attempts) in [("", 4), ("--restarts 0", 1), ("--restarts 2", 3)] {
+    for (option, attempts) in [("--restart-on signal", 4), ("--restarts 0", 1), ("--restarts 2", 3)] {
         let test_dir = TestDir::new();
         let done =
             test_dir.dcrun("-n 1").args(option).shell_kernel(r#"echo start >>"$NOTES"; kill -9 $$"#).run();
@@ -296,7 +296,8 @@ fn hung_subtask_is_retried() {
     let test_dir = TestDir::new();
     let script = r#"echo "start $DC_ATTEMPT" >>"$NOTES"
         if [ $DC_SUBTASK.$DC_ATTEMPT = 1.1 ]; then trap 'exit 0' TERM; sleep 1000 & wait; fi; echo "$DC_SUBTASK of $DC_SUBTASK_TIME""#;
-    let done = test_dir.dcrun("-n 3 --subtask-time 2s").shell_kernel(script).run().assert_status(0);
+    let done =
+        test_dir.dcrun("-n 3 --restarts 3 --subtask-time 2s").shell_kernel(script).run().assert_status(0);
     let done = done.assert_stderr_line(&["subtask 1 on", "after 2 s (--subtask-time)", "starts again"]);
     assert_eq!(done.sorted_lines(), ["0 of 2", "1 of 3", "2 of 2"]);
     done.assert_stderr(&["beginning with 3 s", "time: 1 retry got more, up to 3 s"]);

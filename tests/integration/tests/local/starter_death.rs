@@ -237,8 +237,11 @@ fn job_survives_repeated_starter_kills() {
 fn detached_processes_do_not_survive_starter_kill() {
     let test_dir = TestDir::new();
     let script = r#"[ $DC_ATTEMPT -gt 1 ] || exec "$DETACH" hang"#;
-    let run =
-        test_dir.dcrun("-n 2 --oversubscribe").env("DETACH", fixture("detach")).shell_kernel(script).start();
+    let run = test_dir
+        .dcrun("-n 2 --restarts 3 --oversubscribe")
+        .env("DETACH", fixture("detach"))
+        .shell_kernel(script)
+        .start();
     let _ = test_dir.wait_for_logged("start", 2);
     process::signal(run.wait_for_child("dc-starter").pid, Signal::SIGKILL);
     run.finish().assert_status(0);
@@ -251,7 +254,7 @@ fn crashing_starter_is_not_restarted_forever() {
     let test_dir = TestDir::new();
     for dead in ["exit 0", "kill -9 $$"] {
         let starter = test_dir.write_script("dead-starter", dead);
-        let ask = test_dir.dcrun("-n 2 true").env("DC_STARTER", starter);
+        let ask = test_dir.dcrun("-n 2 --restarts 3 true").env("DC_STARTER", starter);
         ask.run().assert_status(125).assert_stderr_line(&["dcrun: ", "starter"]);
         test_dir.assert_no_processes();
     }
@@ -265,8 +268,11 @@ fn starter_is_replaced_after_dc_is_uninstalled() {
     let script = r#"echo "start $DC_ATTEMPT" >>"$NOTES"; until [ -e go ]; do sleep 0.01; done"#;
     for gone in [true, false] {
         fs::copy(built_path("dc-starter"), test_dir.path("starter")).unwrap();
-        let run =
-            test_dir.dcrun("-n 1").env("DC_STARTER", test_dir.path("starter")).shell_kernel(script).start();
+        let run = test_dir
+            .dcrun("-n 1 --restarts 3")
+            .env("DC_STARTER", test_dir.path("starter"))
+            .shell_kernel(script)
+            .start();
         let _ = test_dir.wait_for_logged("start", 1);
         fs::remove_file(test_dir.path("starter")).unwrap();
         if !gone {
@@ -290,7 +296,7 @@ fn job_ends_resumably_if_no_starter_can_start() {
     let starter = test_dir.write_script("starter", &format!("exec {}", built_path("dc-starter").display()));
     let script = r#"echo start >>"$NOTES"; [ -e go ] || exec sleep 1000"#;
     let run = test_dir
-        .dcrun("-n 2 --oversubscribe --spool job")
+        .dcrun("-n 2 --restarts 3 --oversubscribe --spool job")
         .env("DC_STARTER", &starter)
         .shell_kernel(script)
         .start();

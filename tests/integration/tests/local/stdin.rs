@@ -76,10 +76,12 @@ fn restarted_attempt_gets_stdin_from_the_start() {
         let done = done.assert_status(0);
         assert!(done.stdout_text().starts_with(sum.trim()), "{sum} {done}");
     };
-    wanted(test_dir.dcrun("-n 1").shell_kernel(DYING_KERNEL).run_with_stdin(&input));
-    wanted(test_dir.dcrun("-n 1 -i in").shell_kernel(DYING_KERNEL).run());
+    wanted(test_dir.dcrun("--restarts 1 -n 1").shell_kernel(DYING_KERNEL).run_with_stdin(&input));
+    wanted(test_dir.dcrun("--restarts 1 -n 1 -i in").shell_kernel(DYING_KERNEL).run());
     let quoted = DYING_KERNEL.replace('\'', "'\\''");
-    wanted(test_dir.command("sh").arg("-c").arg(format!("dcrun -n 1 sh -c '{quoted}' <in")).run());
+    wanted(
+        test_dir.command("sh").arg("-c").arg(format!("dcrun -n 1 --restarts 1 sh -c '{quoted}' <in")).run(),
+    );
 }
 
 /// After the starter dies, the new one is sent all input from the beginning.
@@ -87,7 +89,7 @@ fn restarted_attempt_gets_stdin_from_the_start() {
 fn new_starter_gets_stdin_from_the_start() {
     let test_dir = TestDir::new();
     let script = r#"if [ $DC_ATTEMPT = 1 ]; then read x; echo "start" >>"$NOTES"; sleep 600; else cat; fi"#;
-    let mut ask = test_dir.dcrun("-n 1 --restarts 0").shell_kernel(script);
+    let mut ask = test_dir.dcrun("-n 1 --restarts 1").shell_kernel(script);
     let (reader, mut writer) = std::io::pipe().unwrap();
     ask.command.stdin(Stdio::from(reader));
     let run = ask.start();
@@ -108,7 +110,7 @@ fn stdin_beyond_replay_limit_prevents_restart() {
     let script = r#"echo "start $DC_ATTEMPT" >>"$NOTES"; head -c 500000 >/dev/null; [ $DC_ATTEMPT != 1 ] || kill -9 $$"#;
     let input = vec![b'x'; 1_000_000];
     let done = test_dir
-        .dcrun("-n 1")
+        .dcrun("-n 1 --restarts 3")
         .env("DC_STDIN_KEEP", "100K")
         .shell_kernel(script)
         .run_with_stdin(&input)
@@ -117,20 +119,20 @@ fn stdin_beyond_replay_limit_prevents_restart() {
     done.assert_stderr_line(&["subtask 0, attempt 2", "not started again"]);
     assert_eq!(test_dir.logged("start").len(), 1, "not started again");
     test_dir
-        .dcrun("-n 1")
+        .dcrun("-n 1 --restarts 3")
         .env("DC_STDIN_KEEP", "2M")
         .shell_kernel(script)
         .run_with_stdin(&input)
         .assert_status(0);
     // A rank that does not fail needs no replay.
     let done = test_dir
-        .dcrun("-n 1")
+        .dcrun("-n 1 --restarts 3")
         .env("DC_STDIN_KEEP", "0")
         .args("wc -c")
         .run_with_stdin(&input)
         .assert_status(0);
     assert_eq!(done.stdout_text().trim(), "1000000");
-    let done = test_dir.dcrun("-n 1 true").env("DC_STDIN_KEEP", "much").run().assert_status(125);
+    let done = test_dir.dcrun("-n 1 --restarts 3 true").env("DC_STDIN_KEEP", "much").run().assert_status(125);
     done.assert_stderr_line(&["DC_STDIN_KEEP=much"]);
 }
 

@@ -96,7 +96,7 @@ fn check_kernels(test: &ContainerTest) {
     assert_eq!(test.output("", saves), "saved");
     let kills_keeper = "[ $DC_ATTEMPT = 2 ] && cat /etc/image && exit; \
                         for pid in $(cat /proc/$PPID/task/*/children); do [ $pid = $$ ] || kill -9 $pid; done; kill -9 $$";
-    assert_eq!(test.output("", kills_keeper), "inside");
+    assert_eq!(test.output("--restarts 1", kills_keeper), "inside");
     let _ = test.contained("--restarts 0 sh -c").arg("kill -SEGV $$").run().assert_status(139);
     let _ = test.contained("sh -c").arg("exit 7").run().assert_status(7);
     let _ = test.contained("nothing").run().assert_status(127).assert_stderr(&["nothing in the container"]);

@@ -53,7 +53,11 @@ fn accounting_records_job_resource_usage() {
     let save = format!("echo state | {} save --step 1", built_path("dcspool").display());
     for (first, second) in [(work, &*save), (&*save, work)] {
         let kernel = format!("[ $DC_ATTEMPT = 2 ] || {{ {first}; {second}; kill -9 $$; }}");
-        output_of(&cluster, "dcrun", &["-n", "2", "--subtasks", "list", "--", "sh", "-c", &kernel]);
+        output_of(
+            &cluster,
+            "dcrun",
+            &["-n", "2", "--restarts=1", "--subtasks", "list", "--", "sh", "-c", &kernel],
+        );
     }
     let [kept, lost] = &accounting_rows(&cluster, &[])[..] else { panic!() };
     let facts = fields(kept, "state status subtasks cells restarts balance_permille cores");

@@ -52,7 +52,7 @@ fn node_confines_ranks_to_their_cores_and_memory() {
         let said = cluster.run_captured("dcbatch", &["-W", "-w", node, "--mem", "20M", "--wrap", &greedy]);
         assert_eq!(said.0, status, "{node}: {said:?}");
     }
-    let (status, uuid, err) = dcrun(&cluster, "-w held --mem 20M", KILL_STARTER);
+    let (status, uuid, err) = dcrun(&cluster, "-w held --mem 20M --restarts 1", KILL_STARTER);
     assert_eq!(status, 0, "{err}");
     until("the groups' removal", || (groups_of(uuid.trim()) == 0).then_some(()));
 }
@@ -75,7 +75,10 @@ fn local_run_enforces_limits_on_request() {
     let run = |options, script| test_dir.dcrun(options).shell_kernel(script).env("DC_ENFORCE", "all").run();
     run("--mem 20M --restarts 0", TAKE_40M).assert_status(253);
     assert!(run("-n 20", WIDEN).assert_status(0).stdout_text().lines().all(is_confined));
-    assert_eq!(groups_of(run("--mem 20M", KILL_STARTER).assert_status(0).stdout_text().trim()), 0);
+    assert_eq!(
+        groups_of(run("--mem 20M --restarts 1", KILL_STARTER).assert_status(0).stdout_text().trim()),
+        0
+    );
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn ranks_of_another_user_are_confined_to_cores_and_memory() {
     until("the node's limits", || (info(&site, "enforced") == "batch").then_some(()));
 
     let run = |program, options, script: &str| site.as_user("ann", program).args(options).arg(script).run();
-    assert_eq!(run("dcrun", "sh -c", WIDEN).assert_status(0).stdout, "ann 0\n");
+    assert_eq!(run("dcrun", "--restarts 1 sh -c", WIDEN).assert_status(0).stdout, "ann 0\n");
     let _ = run("dcrun", "--mem 20M sh -c", TAKE_40M).assert_status(0);
     let grown = run("dcrun", "--mem 20M --retry-mem 3 sh -c", &format!("{TAKE_40M} && echo $DC_MEM"));
     assert_eq!(grown.assert_status(0).stdout, "60\n");
@@ -116,8 +116,12 @@ fn ranks_of_another_user_are_confined_to_cores_and_memory() {
     let _ = run("dcbatch", "-W --mem 150M --wrap", &beside("srun")).assert_status(0);
     let _ = run("dcbatch", "-W -a 3 --mem 80M --wrap", &beside("dcrun --restarts 0")).assert_status(253);
     let _ = run("dcbatch", "-W --mem 30M --wrap", &format!("srun {TAKE_40M}; true")).assert_status(253);
-    let _ = run("dcbatch", "-W --mem 80M --wrap", "dcrun sh -c '[ $DC_ATTEMPT = 2 ] || kill -9 $PPID'")
-        .assert_status(0);
+    let _ = run(
+        "dcbatch",
+        "-W --mem 80M --wrap",
+        "dcrun --restarts 1 sh -c '[ $DC_ATTEMPT = 2 ] || kill -9 $PPID'",
+    )
+    .assert_status(0);
     let late = beside("touch began; until [ -e go ]; do sleep 0.05; done; srun");
     let job = site.as_user("ann", "dcbatch").args("-W --mem 80M --wrap").arg(late).start();
     until("the script", || site.host().outside_path("/home/ann/began").exists().then_some(()));

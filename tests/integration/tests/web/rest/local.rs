@@ -11,7 +11,7 @@ fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
     let scratch = TestDir::new();
     scratch.write("mask.pbm", MASK);
     let kernel = format!("echo block $DC_SUBTASK; [ $DC_SUBTASK$DC_ATTEMPT != 11 ] || kill -9 $$; {WAITS}");
-    let job = scratch.dcrun("--web -n 4 --oversubscribe --domain mask.pbm --split 4 -o out.%T");
+    let job = scratch.dcrun("--web --restarts 3 -n 4 --oversubscribe --domain mask.pbm --split 4 -o out.%T");
     let job = job.env("SECRET", "not-for-pages").shell_kernel(&kernel).start();
     let web = WebServer::from_link(&job.wait_for_stderr("watch at")).unwrap();
     job.wait_for_stderr("ssh -N -L");
