@@ -12,7 +12,7 @@ mod watches;
 pub use files::glob::FileGlob;
 pub use files::numbered::numbered_restart_files;
 pub(crate) use watcher::attempt_link::WatcherEvent;
-pub use watcher::restore::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE};
+pub use watcher::restore::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, NO_START_NOTICE};
 pub(crate) use watches::{RestartFileWatches, WatchAction, pass_on_request_of_script};
 
 use files::aside::MOVED_NOTICE;
@@ -30,6 +30,7 @@ pub(crate) fn is_urgent_notice(notice: &str) -> bool {
     let urgent = [
         BEGINS_AGAIN_NOTICE,
         NO_RESTART_NOTICE,
+        NO_START_NOTICE,
         MOVED_NOTICE,
         TEST_NOTICE,
         LEFT_OUT_NOTICE,

@@ -1,9 +1,10 @@
-//! A hidden file in the job's directory that tells a restart what only the running attempt could see, above all that a
-//! save was being written. It lies with the restart files, so it is there whenever they are, also after the loss of a
+//! A hidden file in the job's directory that tells a restart what only the running attempt could see, above all which
+//! files were closed. It lies with the restart files, so it is there whenever they are, also after the loss of a
 //! node. docs/formats/spool-format.md has the layout.
 
 use super::glob::MatchedFile;
 use crate::restart_files::rules::claim::FileClaim;
+use crate::restart_files::rules::evidence::{Evidence, FileVersion};
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
 use dc_model::{JobUuid, SubtaskId};
 use dc_sys::files::{AtomicFile, FileError};
@@ -33,6 +34,7 @@ pub struct RestartNote {
     pub rejected_save: String,
     /// Which restart files are this job's, if its program is told the name of its file.
     pub claim: FileClaim,
+    pub evidence: Evidence,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,8 +51,10 @@ dc_model::layouts! { NoteFormat;
     struct NotedFile { path, modified_ns }
     struct RestartNote {
         unfinished, has_saved, has_overwritten_save, stop_files, extra_files, is_watched_to_end, has_removed_save,
-        rejected_save, claim
+        rejected_save, claim; evidence
     }
+    struct Evidence { closed, logs }
+    struct FileVersion { path, len, modified_ns }
     struct FileClaim { patterns, is_of_script, since_ns, shared_since_ns, latest_rival_ns, until_ns }
 }
 
@@ -141,5 +145,27 @@ impl NoteFile {
         let mut file = AtomicFile::for_target(&self.path)?;
         file.append(&writer.bytes)?;
         file.commit_target()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn evidence_follows_the_fields_that_every_note_has() {
+        let bytes_of = |note: &RestartNote| {
+            let mut writer = ByteWriter::new();
+            NoteFormat::put(note, &mut writer);
+            assert_eq!(NoteFormat::get(&mut ByteReader::new(&writer.bytes)).ok().as_ref(), Some(note));
+            writer.bytes
+        };
+        let mut note = RestartNote { has_saved: true, ..RestartNote::default() };
+        let without = [&[0, 0, 0, 0, 1][..], &[0; 52]].concat();
+        assert_eq!(bytes_of(&note), without);
+        note.evidence.closed.push(FileVersion { path: "s".to_owned(), len: 2, modified_ns: 3 });
+        note.evidence.logs.push("l".to_owned());
+        let evidence = b"\x01\0\0\0\x01\0\0\0s\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\x01\0\0\0\x01\0\0\0l";
+        assert_eq!(bytes_of(&note), [&without[..], evidence].concat());
     }
 }

@@ -8,12 +8,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long nothing is known of a file after its writer has ended. If that was killed, the script around it fails
-/// meanwhile.
-const ENDED_WRITER_REST: Duration = Duration::from_millis(500);
-
-/// How long the scheduler may take to tell a script's starter that a task of its step was killed.
-const KILL_REPORT_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long nothing is known of a file after its writer has ended. If that was killed, the script or launcher around it
+/// fails meanwhile.
+const ENDED_WRITER_REST: Duration = Duration::from_secs(2);
 
 /// The files that a search has not found closed.
 #[derive(Default, Debug)]
@@ -36,19 +33,11 @@ pub struct WriterSearch {
     cwd: PathBuf,
     /// For each file the last process that was seen writing it, and when.
     writers: BTreeMap<String, (Pid, Instant)>,
-    /// The files whose writers were last found to have ended, and when.
-    ended_at: BTreeMap<String, Instant>,
 }
 
 impl WriterSearch {
     pub fn new(cwd: &Path) -> Self {
-        Self { cwd: cwd.to_owned(), writers: BTreeMap::new(), ended_at: BTreeMap::new() }
-    }
-
-    /// The files whose writers have ended just before a kill was reported, without being seen to close them.
-    pub fn open_at_kill(&self, reported_at: Instant) -> BTreeSet<String> {
-        let recent = self.ended_at.iter().filter(|(_, at)| reported_at - **at < KILL_REPORT_DELAY_MAX);
-        recent.map(|(path, _)| path.clone()).collect()
+        Self { cwd: cwd.to_owned(), writers: BTreeMap::new() }
     }
 
     /// Searches all visible processes for writers of these files, because the steps of a script are not its descendants.
@@ -77,8 +66,6 @@ impl WriterSearch {
             let Some((pid, seen_at)) = self.writers.get(path).filter(|(pid, _)| is_exiting(*pid)) else {
                 continue;
             };
-            self.ended_at.retain(|_, at| at.elapsed() < KILL_REPORT_DELAY_MAX);
-            self.ended_at.insert(path.clone(), Instant::now());
             if seen_at.elapsed() < ENDED_WRITER_REST {
                 writers.insert(path.clone(), (*pid, *seen_at));
                 found.ended.insert(path.clone());

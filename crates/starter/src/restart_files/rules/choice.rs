@@ -2,8 +2,9 @@
 //! docs/design/restart-files.md has the table.
 
 use super::completeness::{Defect, SaveComparison};
+use super::evidence::Evidence;
 use super::numbers::form;
-use super::saves::{Generation, Save, SaveRules, find_saves};
+use super::saves::{Generation, Save, SaveRules, find_saves, inner_step};
 use crate::restart_files::files::glob::MatchedFile;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ pub struct RestartFacts<'a> {
     pub unfinished: &'a BTreeSet<String>,
     /// Whether those have overwritten an earlier save.
     pub has_overwritten_save: bool,
+    pub evidence: &'a Evidence,
     /// Whether the files have got new times, which do not tell the order of the saves.
     pub are_copies: bool,
     pub failed_restart: Option<FailedRestart>,
@@ -109,7 +111,12 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
     }
     // If several saves are there and none is what the patterns describe, the patterns are wrong and the saves are not.
     let has_own_stored = matches!(facts.stored, Some(stored) if !stored.is_from_earlier_job());
-    if saves.len() > 1 && !has_own_stored && !facts.rules.names_checkpoint && !saves[0].is_plain() {
+    if saves.len() > 1
+        && !has_own_stored
+        && !facts.rules.names_checkpoint
+        && !saves[0].is_plain()
+        && doubtful_files(facts, &saves[0]).is_empty()
+    {
         return RestartChoice { point: own_files(facts, &saves[0]), reason: None, aside: BTreeSet::new() };
     }
     let is_work_lost = facts.has_overwritten_save && !aside.is_empty()
@@ -196,7 +203,8 @@ fn step_before(facts: RestartFacts<'_>, save: &Save<'_>, reason: Reason) -> Opti
     let comparison = SaveComparison::new(facts.rules, save, facts.stored);
     let files_before = || save.files.iter().filter(|file| file.numbered_directory() == Some(before));
     let is_stored = files_before().all(|file| comparison.is_unchanged(file));
-    if is_stored || facts.rules.has_marker && !files_before().any(|file| file.is_marker) {
+    let is_doubtful = doubtful_files(facts, save).iter().any(|file| file.numbered_directory() != Some(last));
+    if is_stored || is_doubtful || facts.rules.has_marker && !files_before().any(|file| file.is_marker) {
         return None;
     }
     let mut rest =
@@ -283,8 +291,10 @@ fn find_unfinished_files<'a>(
     }
     // Without a generation to compare with, only the attempt that wrote a directory could tell its logs from its saves.
     let is_comparable = save.step.is_some() || facts.stored.is_some() || facts.rules.names_checkpoint;
+    let doubtful = doubtful_files(facts, save);
     let defect = match comparison.defect() {
         Some(defect) if is_comparable || !noted.is_empty() => defect,
+        _ if !doubtful.is_empty() => Defect::NotSeenClosed,
         _ if !noted.is_empty() => Defect::BeingWritten,
         _ if facts.rules.names_checkpoint && !save.has_bytes() => Defect::Empty,
         _ => return None,
@@ -294,10 +304,30 @@ fn find_unfinished_files<'a>(
         !comparison.is_overwritten(file) || file.is_named || save.step.is_some() || comparison.is_large(file)
     });
     files.extend(noted);
+    // A save inside a directory is of no use without one of its files.
+    let new_doubtful = doubtful.iter().filter(|file| !comparison.is_overwritten(file));
+    let doubtful_steps: BTreeSet<_> = new_doubtful.filter_map(|file| inner_step(file)).collect();
+    for &file in save.files.iter().filter(|file| !comparison.is_unchanged(file)) {
+        if matches!(inner_step(file), Some(step) if doubtful_steps.contains(&step)) {
+            files.push(file);
+        }
+    }
+    files.extend(doubtful);
     if files.is_empty() && facts.stored.is_none() {
         files = save.files.clone();
     }
     Some((defect, files))
+}
+
+/// Without a stored save a program gets its files as it would under plain restarts.
+fn doubtful_files<'a>(facts: RestartFacts<'_>, save: &Save<'a>) -> Vec<&'a MatchedFile> {
+    let Some(stored) = facts.stored else { return Vec::new() };
+    let mut files = facts.evidence.doubtful_files(facts.rules, save, stored);
+    if facts.are_copies {
+        let by_path = stored.by_path();
+        files.retain(|file| !by_path.contains_key(&*file.path));
+    }
+    files
 }
 
 /// A directory of numbered saves without its unfinished one, if the others are newer than the stored generation.

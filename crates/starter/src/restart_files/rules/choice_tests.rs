@@ -1,10 +1,11 @@
 //! The table of what a restart goes on from.
 
+use super::super::evidence::FileVersion;
 use super::super::test_files::TestFiles;
 use super::*;
 
-/// Files are written in this order, each as `PATH[=BYTES]`; `!` after one marks it as being written, and `-PATH`
-/// removes one. `stored` takes the newest save as the stored generation, and `inherited` as that of an earlier job.
+/// Files are written in this order, each as `PATH[=BYTES]`; `!` after one marks it as being written, `?` as never seen
+/// closed, and `-PATH` removes one. `stored` takes the newest save as the stored generation, and `inherited` as that of an earlier job.
 /// `failed`, `failed-again`, `overwritten` and `restarts` are the other facts, and `rejected:NAME`
 /// is the save of the failed restart. The result is the choice, then what moves aside.
 fn choose(options: &str, history: &str) -> String {
@@ -12,6 +13,7 @@ fn choose(options: &str, history: &str) -> String {
     let rules = files.rules();
     let mut stored = None;
     let mut unfinished = BTreeSet::new();
+    let mut evidence = Evidence::default();
     let mut failed_restart = None;
     let mut rejected_save = "";
     for (at, word) in (0..).zip(history.split_whitespace()) {
@@ -28,11 +30,15 @@ fn choose(options: &str, history: &str) -> String {
             _ if word.starts_with("rejected:") => rejected_save = &word["rejected:".len()..],
             _ if word.starts_with('-') => files.remove(&word[1..]),
             _ => {
-                let write = word.trim_end_matches('!');
+                let write = word.trim_end_matches(['!', '?']);
                 let (path, len) = write.split_once('=').unwrap_or((write, "100"));
                 files.write(path, len.parse().unwrap(), at * 10);
-                if write != word {
+                if word.ends_with('!') {
                     unfinished.insert(path.to_owned());
+                } else if write == word {
+                    evidence
+                        .closed
+                        .extend(files.list().iter().filter(|file| file.path == path).map(FileVersion::from));
                 }
             }
         }
@@ -43,6 +49,7 @@ fn choose(options: &str, history: &str) -> String {
         stored: stored.as_ref(),
         unfinished: &unfinished,
         has_overwritten_save: history.contains("overwritten"),
+        evidence: &evidence,
         are_copies: false,
         failed_restart,
         rejected_save,
@@ -97,6 +104,30 @@ fn files_that_were_not_stored_are_used() {
         ("d done=end", "d/a=2 d/log=9 d/end stored d/log=20", "own d"),
         ("c* done=typo", "c1/a stored c2/a", "own c2"),
         ("c-* told", "c-6d7f.pt stored c-4a24b.pt", "own c-4a24b.pt"),
+    ]);
+}
+
+#[test]
+fn a_file_takes_the_place_of_a_stored_one_only_if_it_was_seen_closed_or_marked() {
+    check(&[
+        ("state", "state stored state=99?", "stored -state"),
+        ("state", "state stored state=100?", "stored -state"),
+        ("state", "state stored state=900?", "stored -state"),
+        ("state", "state stored state state?", "stored -state"),
+        ("state", "state inherited state?", "stored -state"),
+        ("state", "state?", "own state"),
+        ("r* told", "r1 stored r2 r3?", "own r2 -r3"),
+        ("s* told", "sa stored sb?", "stored -sb"),
+        ("c*", "c1/a stored c2/a? c3/a?", "stored -c2/a -c3/a"),
+        ("c*", "c1/a inherited c2/a? c3/a?", "stored -c2/a -c3/a"),
+        ("c* done=end", "c1/a c1/end stored c2/a? c2/end?", "own c2"),
+        ("c* done=end", "c1/a c1/end stored c2/a c2/end c2/b?", "stored -c2/a -c2/b -c2/end"),
+        ("d done=end", "d/a d/end stored d/a=200?", "stored -d/a"),
+        ("d", "d/a d/b=5 stored d/a d/b=5?", "stored -d/a -d/b"),
+        ("out", "out/c10/a stored out/c20/a out/plot?", "own out"),
+        ("out", "out/c1/a stored out/c2/a out/c3/a out/c3/b?", "own out -out/c3/a -out/c3/b"),
+        ("out", "out/c10/a stored out/c20/a? out/c30/a?", "stored -out/c20/a -out/c30/a"),
+        ("out", "out/2016-10-13/a stored out/2016-10-14/a out/2016-10-15/a?", "own out -out/2016-10-15/a"),
     ]);
 }
 

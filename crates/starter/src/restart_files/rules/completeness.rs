@@ -2,14 +2,15 @@
 //! can ask it too.
 
 use super::numbers::form;
-use super::saves::{Generation, Save, SaveRules, find_saves, newest_time};
+use super::saves::{Generation, Save, SaveRules, find_saves, inner_step, newest_time};
 use crate::restart_files::files::glob::MatchedFile;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why a save is known to be unfinished.
+/// Why a restart does not get a save.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Defect {
     BeingWritten,
+    NotSeenClosed,
     NoMarker,
     RanksDiffer,
     LacksPattern,
@@ -21,6 +22,7 @@ impl Defect {
     pub fn text(self) -> &'static str {
         match self {
             Self::BeingWritten => "was being written",
+            Self::NotSeenClosed => "is not known to be finished",
             Self::NoMarker => "lacks the file of --checkpoint-done",
             Self::RanksDiffer => "was not written by all ranks",
             Self::LacksPattern => "lacks a match of a pattern",
@@ -326,5 +328,8 @@ fn files_of_newest_number<'a>(files: &[&'a MatchedFile], forms: &BTreeSet<String
     let newest =
         files.iter().filter(|file| file.has_entry_of(forms)).max_by_key(|file| file.stamp.modified_ns);
     let Some(newest) = newest else { return Vec::new() };
-    files.iter().copied().filter(|file| file.inner_number() == newest.inner_number()).collect()
+    let step = inner_step(newest);
+    let mut of_step = files.to_vec();
+    of_step.retain(|file| file.inner_number() == newest.inner_number() && inner_step(file) == step);
+    of_step
 }

@@ -19,8 +19,6 @@ pub struct FileHistory {
     pub writes: u32,
     /// Whether all those writes have made the same file longer.
     pub has_only_grown: bool,
-    /// The shortest length that the file had since the last generation.
-    pub shortest_len: u64,
     /// What the last search for writers has found.
     pub is_open: bool,
     /// Whether that search came after the last change.
@@ -55,10 +53,8 @@ impl FileHistory {
             let was_only_created =
                 self.writes == 1 && self.replaced_ns.is_none() && has_rested && !self.is_open;
             self.has_only_grown = has_grown && (self.has_only_grown || was_only_created);
-            self.shortest_len = self.shortest_len.min(stamp.len);
         } else {
             self.has_only_grown = has_grown;
-            self.shortest_len = stamp.len;
         }
         if self.is_open && is_same_file {
             self.is_held_open |= has_rested || stamp.len == self.stamp.len;
@@ -88,6 +84,11 @@ impl FileHistory {
         self.was_searched = true;
         self.is_held_open &= is_open;
         self.was_seen_closed = !is_open && is_sure;
+    }
+
+    /// Whether the program has closed this version, and is not known to write on after that.
+    pub fn is_finished(&self) -> bool {
+        self.was_seen_closed && !self.was_closed_between_pieces
     }
 
     /// Whether the file has changed since the last generation.

@@ -1,6 +1,7 @@
 //! Follows the restart files of a running program through repeated listings: which are logs, which save is whole, and
 //! which is being written. No I/O. docs/design/restart-files.md has the rules.
 
+use super::evidence::{Evidence, FileVersion};
 use super::file_history::{FileHistory, REST};
 use super::numbers::form;
 use super::progress::{ProgramExit, SAVES_WITHOUT_REST, SaveProgress, SaveRequest, WrittenFile};
@@ -16,6 +17,8 @@ pub struct Verdict {
     pub whole: Option<Generation>,
     /// The files of the save that is being written.
     pub unfinished: Vec<MatchedFile>,
+    /// What is known of the saves since the last generation.
+    pub evidence: Evidence,
     /// Whether a stop signal could cut a save short.
     pub is_saving: bool,
     /// The time of the oldest restart file that the program has written since the last generation.
@@ -158,6 +161,16 @@ impl GenerationTracker {
         }
     }
 
+    /// Takes the failure of a process below a rank, which a shell or launcher passes on only after a while. Its death may
+    /// have closed the files that have just changed.
+    pub fn on_inner_failure(&mut self, now: Duration) {
+        for history in self.files.values_mut() {
+            if matches!(history.changed_at, Some(at) if now < at + REST) {
+                history.was_seen_closed = false;
+            }
+        }
+    }
+
     /// Whether the last listing has this version of a file.
     pub fn has_listed(&self, path: &str, stamp: FileStamp) -> bool {
         matches!(self.files.get(path), Some(history) if history.stamp == stamp)
@@ -189,15 +202,22 @@ impl GenerationTracker {
             self.rules.has_marker = !self.has_saved_without_marker();
         }
         let saves = self.fresh_saves();
-        let Some(newest) = saves.first() else { return Verdict::default() };
+        let mut verdict = Verdict::default();
+        verdict.evidence.logs.extend(self.logs.iter().cloned());
+        let Some(newest) = saves.first() else { return verdict };
         let progress = self.progress(newest);
         let is_whole = match exit {
             Some(exit) => progress.is_whole_at_exit(now, exit),
             None => matches!(progress.due_time(), Some(due) if due <= now),
         };
         let has_restart_file = progress.has_restart_file();
-        let mut verdict =
-            Verdict { has_answered: has_restart_file && progress.is_answer(), ..Verdict::default() };
+        verdict.has_answered = has_restart_file && progress.is_answer();
+        for save in &saves {
+            verdict
+                .evidence
+                .closed
+                .extend(self.progress(save).closed_files().into_iter().map(FileVersion::from));
+        }
         if has_restart_file || saves.len() > 1 {
             let written = saves.iter().flat_map(|save| self.written_files(save));
             let dated = written.filter(|written| !written.has_time_of_replaced_version());
@@ -349,6 +369,13 @@ impl GenerationTracker {
             files.extend(saves[1..].iter().flat_map(|part| &part.files));
         }
         Generation::from_files(files, save.names(&self.rules, self.last_save()))
+    }
+
+    /// The files of the newest save that a restart would not get for lack of evidence.
+    pub fn doubtful_files(&self, evidence: &Evidence) -> Vec<MatchedFile> {
+        let saves = self.fresh_saves();
+        let Some((save, last)) = saves.first().zip(self.last.as_ref()) else { return Vec::new() };
+        evidence.doubtful_files(&self.rules, save, last).into_iter().cloned().collect()
     }
 
     /// The newest whole save of this job.

@@ -102,13 +102,31 @@ fn a_marker_makes_a_save_whole_at_once_and_nothing_else_does() {
 }
 
 #[test]
-fn a_slightly_shorter_file_is_cut_only_if_it_was_found_closed_between_pieces() {
-    assert_eq!(unfinished("c*", "0:c1/a 5000:c2/a=40", 5000, "c2/a=97"), "c2/a");
+fn only_a_file_that_was_closed_before_the_kill_is_vouched_for() {
+    for (options, actions, kill_ms, last_writes, wanted) in [
+        ("state", "0:state 5000:state=40", 5500, "", "state"),
+        ("state", "0:state", 5000, "state", ""),
+        ("state", "0:state 5000:state=40+", 6000, "state", ""),
+        ("state", "0:state 5000:state+", 6000, "", ""),
+        ("c*", "0:c1/a 5000:c2/a=40 5100:c2/a=97", 5500, "", ""),
+        ("c*", "0:c1/a 0:c1/b 5000:c2/a", 9000, "", ""),
+        ("c*", "0:c1/a 0:c1/b 5000:c2/a 5100:c2/b", 5500, "", "c2/a c2/b"),
+    ] {
+        let closed = Player::play(options, actions, kill_ms).end(last_writes, None).evidence.closed;
+        assert_eq!(Vec::from_iter(closed.iter().map(|file| &*file.path)).join(" "), wanted, "{actions}");
+    }
+}
 
-    let mut player = Player::play("c*", "0:c1/a", 5000);
-    player.act("c2/a=40+");
-    player.tracker.on_listing(player.now, player.files.list());
-    assert_eq!(paths(&player.end("c2/a=97", None).unfinished), "");
+#[test]
+fn an_exit_with_an_error_finishes_no_save_unless_it_is_an_answer() {
+    for (actions, last_write, is_whole) in [
+        ("0:state", "state", false),
+        ("0:state 5000:stop", "state=99", false),
+        ("0:state 5000:stop", "state", true),
+    ] {
+        let verdict = Player::play("state", actions, 5000).end(last_write, Some(ProgramExit::WithError));
+        assert_eq!(verdict.whole.is_some(), is_whole, "{actions} {last_write}");
+    }
 }
 
 #[test]
@@ -249,10 +267,8 @@ fn a_log_that_is_closed_after_each_line_keeps_no_save_from_resting() {
 #[test]
 fn a_kill_in_a_save_is_told_from_one_after_it() {
     assert_eq!(unfinished("state", "0:state 5000:state=90+", 6000, ""), "state");
-    assert_eq!(unfinished("state", "0:state", 6000, "state=40"), "state");
     assert_eq!(unfinished("state", "0:state", 500, "state=0"), "state");
-    assert_eq!(unfinished("state", "0:state", 6000, "state=90"), "");
-    assert_eq!(unfinished("state", "0:state 5000:state=40+", 6000, "state=97"), "");
+    assert_eq!(unfinished("state", "0:state 5000:state=40+", 6000, "state=97"), "state");
     assert_eq!(unfinished("state", "0:state 5000:state=40", 5500, ""), "");
     assert_eq!(unfinished("c*", "0:c1/a 0:c1/b 5000:c2/a", 6000, ""), "c2/a");
     assert_eq!(unfinished("c*", "0:c1/a 0:c1/b 5000:c2/a", 9000, ""), "");

@@ -200,8 +200,7 @@ impl<'a> SaveProgress<'a> {
         }
         let changed_at = self.changed_at();
         if self.rules.has_marker {
-            let has_new_marker =
-                self.save.all_files().any(|file| file.is_marker && !self.comparison.is_unchanged(file));
+            let has_new_marker = self.has_new_marker();
             if has_new_marker && !self.comparison.has_fewer_files() {
                 return Some(changed_at);
             }
@@ -248,8 +247,37 @@ impl<'a> SaveProgress<'a> {
         if is_own_answer && (exit == ProgramExit::Clean || !self.has_own_last()) {
             return true;
         }
-        let is_comparable = self.rules.has_marker || self.has_own_last() || self.has_fixed_names();
-        is_comparable && !self.is_being_written(now) && (self.rules.has_marker || !self.lacks_files())
+        if self.is_being_written(now) {
+            return false;
+        }
+        if self.rules.has_marker {
+            return self.has_new_marker();
+        }
+        // Some programs answer with a status of their own. An error in the middle of the save looks the same.
+        let is_finished = |written: &WrittenFile<'_>| {
+            written.history.is_finished() || is_own_answer && !self.is_shorter(written)
+        };
+        let is_comparable = self.has_own_last() || self.has_fixed_names();
+        is_comparable && !self.lacks_files() && self.written.iter().all(is_finished)
+    }
+
+    fn has_new_marker(&self) -> bool {
+        self.save.all_files().any(|file| file.is_marker && !self.comparison.is_unchanged(file))
+    }
+
+    fn is_shorter(&self, written: &WrittenFile<'_>) -> bool {
+        Some(written.file.stamp.len) < self.comparison.earlier_len(written.file)
+    }
+
+    /// The files that the program has closed. A kill between two files leaves no open one, so none counts while the
+    /// save lacks a file.
+    pub fn closed_files(&self) -> Vec<&'a MatchedFile> {
+        let is_marked = self.rules.has_marker && self.has_new_marker();
+        if self.lacks_files() && !is_marked {
+            return Vec::new();
+        }
+        let closed = self.written.iter().filter(|written| written.history.is_finished());
+        closed.map(|written| written.file).collect()
     }
 
     /// Whether the save lacks files that the last one had.
@@ -269,9 +297,8 @@ impl<'a> SaveProgress<'a> {
 
     /// How long a closed save without a marker must be unchanged.
     fn rest(&self) -> Duration {
-        let is_shorter = |written: &WrittenFile<'_>| match self.comparison.earlier_len(written.file) {
-            Some(len) => written.file.stamp.len < len,
-            None => true,
+        let is_shorter = |written: &WrittenFile<'_>| {
+            self.is_shorter(written) || self.comparison.earlier_len(written.file).is_none()
         };
         let is_in_pieces = |written: &WrittenFile<'_>| written.history.is_written_in_pieces;
         let has_piece = self.written.iter().any(|written| is_in_pieces(written) && is_shorter(written));
@@ -342,11 +369,7 @@ impl<'a> SaveProgress<'a> {
         let WrittenFile { file, history, is_known } = *written;
         let earlier_len = self.comparison.earlier_len(file);
         // The program may have closed the file between the last search and its end.
-        let may_be_closed = match earlier_len {
-            Some(len) if history.was_searched => file.stamp.len == len && history.shortest_len < len,
-            Some(len) => file.stamp.len >= len - len / 16 && history.shortest_len < file.stamp.len,
-            None => !history.was_searched,
-        };
+        let may_be_closed = earlier_len.is_none() && !history.was_searched;
         if !history.is_open || may_be_closed {
             return false;
         }
@@ -367,22 +390,10 @@ impl<'a> SaveProgress<'a> {
                 return true;
             }
         }
-        let has_less =
-            self.comparison.has_fewer_files() || self.written.iter().any(|written| self.is_cut(written));
+        let awaits_piece =
+            |written: &WrittenFile<'_>| written.history.was_closed_between_pieces && self.is_shorter(written);
+        let has_less = self.comparison.has_fewer_files() || self.written.iter().any(awaits_piece);
         has_less && quiet < pause.max(REST) || self.awaits_next_file(quiet)
-    }
-
-    /// Whether a file is short, and nothing shows that the program has finished it.
-    fn is_cut(&self, written: &WrittenFile<'_>) -> bool {
-        let WrittenFile { file, history, .. } = *written;
-        let Some(earlier_len) = self.comparison.earlier_len(file) else { return false };
-        if history.is_open {
-            return false;
-        }
-        if history.was_closed_between_pieces {
-            return file.stamp.len < earlier_len;
-        }
-        !history.was_seen_closed && file.stamp.len < earlier_len - earlier_len / 4
     }
 
     /// Whether the last save went on with a file that this one has yet to overwrite. Files that lay further apart than

@@ -1,5 +1,6 @@
 //! Decides by their names which restart files belong to one save. No I/O.
 
+use super::dates::Date;
 use super::file_history::REST;
 use super::numbers::{self, form};
 use super::stages::forms_of_earlier_stages;
@@ -67,6 +68,10 @@ impl Generation {
     pub fn made_ns(&self, rules: &SaveRules) -> Option<i128> {
         let saves = find_saves(&self.files, rules);
         saves.first().filter(|_| !self.is_from_earlier_job()).map(Save::made_ns)
+    }
+
+    pub fn has_file(&self, path: &str) -> bool {
+        self.files.iter().any(|file| file.path == path)
     }
 
     pub fn by_path(&self) -> BTreeMap<&str, &MatchedFile> {
@@ -182,6 +187,14 @@ impl<'a> Save<'a> {
     }
 }
 
+/// What the files of one save inside a directory have in common: their first number, and their date if they have one.
+pub fn inner_step(file: &MatchedFile) -> Option<(&str, Option<u64>)> {
+    let entry = &file.numbered_entry()?[file.matched.len()..];
+    // Four digits after a day may be a rank.
+    let date = Date::find(entry).map(|date| date.value(date.tail.map(str::len) != Some(4)).to_bits());
+    Some((file.inner_number()?, date))
+}
+
 pub fn newest_time<'a>(files: impl IntoIterator<Item = &'a MatchedFile>) -> i128 {
     files.into_iter().map(|file| file.stamp.modified_ns).max().unwrap_or(i128::MIN)
 }
@@ -257,16 +270,52 @@ fn read_names(files: &[MatchedFile], rules: &SaveRules) -> Vec<NameNumbers> {
         let rank_at = find_rank_position(&class, rules.ranks);
         let split: Vec<_> = class.iter().map(|file| split_off_rank(file, rank_at)).collect();
         let texts: Vec<&str> = split.iter().map(|(_, rest)| rest.as_str()).collect();
-        let step_positions = match find_step_position(&texts) {
-            Some(at) if !rules.numbers_are_parts => positions_of_save(at, &class, &texts),
-            _ => Vec::new(),
-        };
-        for (index, (rank, rest)) in indexes.iter().zip(&split) {
+        for (index, (rank, _)) in indexes.iter().zip(&split) {
             found[*index].rank = *rank;
-            found[*index].step = step_of(rest, &step_positions);
+        }
+        let Some(step_at) = find_step_position(&texts).filter(|_| !rules.numbers_are_parts) else { continue };
+        if let Some(steps) = steps_by_date(&class, &split, step_at) {
+            for (index, step) in indexes.iter().zip(steps) {
+                found[*index].step = Some(step);
+            }
+            continue;
+        }
+        let step_positions = positions_of_save(step_at, &class, &texts);
+        for (index, text) in indexes.iter().zip(texts) {
+            found[*index].step = step_of(text, &step_positions);
         }
     }
     found
+}
+
+/// The steps of files that are named by date. `split` has the rank and the other variable text of each. A date is no step
+/// if the number at `step_at` counts apart from it, as in the directory of a run that is named by its start.
+fn steps_by_date(
+    class: &[&MatchedFile],
+    split: &[(Option<u64>, String)],
+    step_at: usize,
+) -> Option<Vec<u64>> {
+    let mut dates = Vec::new();
+    let mut other_steps = BTreeSet::new();
+    let mut is_step_in_date = true;
+    let mut is_tail_rank = true;
+    let mut is_tail_part = false;
+    for (file, (rank, text)) in class.iter().zip(split) {
+        let date = Date::find(&file.matched)?;
+        let step = *numbers::numbers(text).get(step_at)?;
+        let whole_step = step.split('.').next()?;
+        is_step_in_date &= date.numbers.contains(&whole_step);
+        other_steps.insert(step);
+        let tail = date.tail.unwrap_or_default();
+        is_tail_rank &= tail.parse().ok() == *rank;
+        // No program saves at one minute or one second past midnight.
+        is_tail_part |= tail.len() > 2 && tail.trim_start_matches('0') == "1";
+        dates.push(date);
+    }
+    let has_time_in_tail = !is_tail_rank && !is_tail_part;
+    let steps: Vec<u64> = dates.iter().map(|date| date.value(has_time_in_tail).to_bits()).collect();
+    let is_only_count = other_steps.len() == 1 && steps.iter().any(|step| *step != steps[0]);
+    if is_step_in_date || is_only_count { Some(steps) } else { None }
 }
 
 /// Returns a file's rank, and the variable text without it. `position` counts runs of digits.
@@ -286,6 +335,12 @@ fn find_rank_position(class: &[&MatchedFile], ranks: u32) -> Option<usize> {
     }
     let mut values: Vec<BTreeSet<u64>> = Vec::new();
     let mut is_part_of_number: Vec<bool> = Vec::new();
+    if let Some(date) = Date::find(&class[0].variable_text) {
+        for run in numbers::digit_runs(&class[0].variable_text) {
+            values.push(BTreeSet::new());
+            is_part_of_number.push(date.place.contains(&run.start));
+        }
+    }
     for file in class {
         let text = &file.variable_text;
         let whole_numbers = numbers::number_places(text);
@@ -430,6 +485,43 @@ mod tests {
         assert_eq!(saves("m_* told", "m_1_acc71 m_2_acc85 m_3_acc71")[0], "m_3_acc71");
         assert_eq!(saves("r.* told", "r.0001-01-01 r.0001-07-01 r.0002-01-01")[0], "r.0002-01-01");
         assert_eq!(saves("s* told", "s10-p1 s10-p2 s20-p1 s20-p2"), ["s20-p1 s20-p2", "s10-p1 s10-p2"]);
+    }
+
+    #[test]
+    fn each_date_or_time_is_a_save() {
+        for paths in [
+            "r_d01_2016-10-13_00:00:00 r_d01_2016-10-14_00:00:00 r_d01_2016-10-14_06:00:00",
+            "r.2016-10-13_00.00.00.nc r.2016-10-14_00.00.00.nc",
+            "r.0001-01-01-00000.nc r.0001-01-01-21600.nc r.0001-02-01-00000.nc",
+            "r_2016-10-14_00 r_2016-10-14_01 r_2016-10-14_02",
+            "r_20161014T000000Z/u r_20161014T060000Z/u",
+            "r_20161014_0000 r_20161014_0600",
+            "r_13.10.2016 r_14.10.2016 r_01.11.2016",
+            "r_2016-10 r_2016-11",
+            "r_23:10:00 r_23:20:00 r_23:20:30",
+            "r_12-00-00 r_12-00-05",
+            "r_seed4711_2016_10_13 r_seed4711_2016_10_14",
+        ] {
+            for options in ["r*", "r* told ranks=8"] {
+                assert_eq!(saves(options, paths), Vec::from_iter(paths.split(' ').rev()), "{options}");
+            }
+        }
+        assert_eq!(saves("r2016-10-*", "r2016-10-13_00:00 r2016-10-13_06:00").len(), 2);
+    }
+
+    #[test]
+    fn domains_ranks_and_parts_of_one_date_are_one_save() {
+        for (options, earlier, later) in [
+            ("r*", "r_d01_2016-10-13 r_d02_2016-10-13", "r_d01_2016-10-14 r_d02_2016-10-14"),
+            ("r*", "r2016-10-13_0000 r2016-10-13_0001", "r2016-10-14_0000 r2016-10-14_0001"),
+            ("r* ranks=2", "r2016-10-13_00 r2016-10-13_01", "r2016-10-14_00 r2016-10-14_01"),
+            ("r*_%t ranks=2", "r2016-10-13_00 r2016-10-13_01", "r2016-10-14_00 r2016-10-14_01"),
+            ("a* o*", "a2016-10-13 o2016-10-13", "a2016-10-14 o2016-10-14"),
+            ("r*/c*", "r2016-10-13/c5000", "r2016-10-13/c6000"),
+            ("r*", "r2016-10-13_step5000", "r2016-10-13_step6000"),
+        ] {
+            assert_eq!(saves(options, &format!("{earlier} {later}")), [later, earlier], "{options}");
+        }
     }
 
     #[test]

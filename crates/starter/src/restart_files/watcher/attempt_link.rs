@@ -23,8 +23,10 @@ pub enum ToWatcher {
     Ended(RankEnd),
     /// All ranks have ended, and dcrun has taken all of their output.
     OutputDelivered,
-    /// A task of one of the script's steps was killed.
-    StepKilled,
+    /// A process below a rank may have been killed: a task of a step was, or the rank has exited with an error.
+    InnerFailure,
+    /// The stop signal waits until the thread has looked at the files again.
+    StopIsDue,
     /// The program was asked to save at this time, and these shells are suspended meanwhile.
     Asked(Instant, Vec<HeldShells>),
     /// The program is to be stopped, and is killed after this time unless it has saved.
@@ -148,7 +150,8 @@ pub struct AttemptLink {
     asked_at: Option<Instant>,
     is_stopped: bool,
     is_output_delivered: bool,
-    step_killed_at: Option<Instant>,
+    has_inner_failure: bool,
+    is_stop_due: bool,
     new_request: Option<NewRequest>,
     held_shells: Vec<HeldShells>,
     exchanged: Option<Vec<u8>>,
@@ -174,7 +177,8 @@ impl AttemptLink {
             asked_at: None,
             is_stopped: false,
             is_output_delivered: false,
-            step_killed_at: None,
+            has_inner_failure: false,
+            is_stop_due: false,
             new_request: None,
             held_shells: Vec::new(),
             exchanged: None,
@@ -207,7 +211,8 @@ impl AttemptLink {
             ToWatcher::Started(pid) => self.rank_pids.push(pid),
             ToWatcher::Ended(end) => self.on_rank_ended(end),
             ToWatcher::OutputDelivered => self.is_output_delivered = true,
-            ToWatcher::StepKilled => _ = self.step_killed_at.get_or_insert(now),
+            ToWatcher::InnerFailure => self.has_inner_failure = true,
+            ToWatcher::StopIsDue => self.is_stop_due = true,
             ToWatcher::Asked(at, shells) => {
                 self.asked_at = Some(at);
                 self.new_request = Some(NewRequest { at, grace: None });
@@ -257,8 +262,12 @@ impl AttemptLink {
         }
     }
 
-    pub fn step_killed_at(&self) -> Option<Instant> {
-        self.step_killed_at
+    pub fn has_inner_failure(&self) -> bool {
+        self.has_inner_failure
+    }
+
+    pub fn take_due_stop(&mut self) -> bool {
+        std::mem::take(&mut self.is_stop_due)
     }
 
     pub fn end(&self) -> Option<RankEnd> {
@@ -281,7 +290,7 @@ impl AttemptLink {
     pub fn are_ranks_running(&mut self) -> bool {
         self.receive(Duration::ZERO);
         self.end.is_none()
-            && self.step_killed_at.is_none()
+            && !self.has_inner_failure
             && !self.rank_pids.iter().any(|pid| writers::is_exiting(*pid))
     }
 

@@ -17,6 +17,7 @@ use crate::restart_files::files::pattern_lock::PatternLock;
 use crate::restart_files::files::stop_files::clear_stop_files;
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::claim::{FileClaim, SHARED_NOTICE};
+use crate::restart_files::rules::evidence::FileVersion;
 use crate::restart_files::rules::generations::{GenerationTracker, Verdict};
 use crate::restart_files::rules::progress::ProgramExit;
 use crate::restart_files::rules::removal::SaveRemoval;
@@ -80,7 +81,12 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
         ));
     } else {
         match prepare_first_start(setup, &patterns, &rules, &note) {
-            Ok(notices) => notices.into_iter().for_each(|text| link.notify(text)),
+            Ok(first) => {
+                first.notices.into_iter().for_each(|text| link.notify(text));
+                if first.start == StartPoint::Refused {
+                    return refuse(setup, link, Ok(StartPoint::Refused));
+                }
+            }
             Err(error) => link.notify(error.to_string()),
         }
     }
@@ -121,6 +127,8 @@ struct Leader<'a> {
     note: NoteFile,
     claim: FileClaim,
     pattern_lock: Option<PatternLock>,
+    /// The files of the newest whole save. The note has them, since the copy may fail, or be lost with this node.
+    whole_files: Vec<FileVersion>,
     /// The name of the save that the attempt goes on from, until it has finished another.
     given_save: String,
     /// Those of the setup's stop files that are no restart files, and did not exist when the attempt began.
@@ -166,7 +174,9 @@ impl<'a> Leader<'a> {
         });
         let now = Instant::now();
         let given_name = restart.generation.as_ref().and_then(|save| save.names.first());
+        let given_files = restart.generation.iter().flat_map(|save| &save.files);
         Self {
+            whole_files: given_files.map(FileVersion::from).collect(),
             claim: restart.claim,
             pattern_lock: None,
             given_save: given_name.cloned().unwrap_or_default(),
@@ -260,6 +270,8 @@ impl<'a> Leader<'a> {
             if self.link.end().is_some() {
                 return Some(());
             }
+            // The event loop then waits to hear that no save is being written.
+            self.is_saving |= self.link.take_due_stop();
             let begun = Instant::now();
             let states: Vec<_> = self.link.held_shells().iter().map(HeldShells::program_state).collect();
             let is_running = self.look(states.contains(&ProgramState::Exited));
@@ -392,6 +404,9 @@ impl<'a> Leader<'a> {
             }
             Vote::RankHasEnded => return Some(StoreOutcome::Overwritten),
         }
+        if message.step > 0 {
+            self.on_whole(generation);
+        }
         // The other nodes have used the number, whatever happens here.
         let is_number_used = self.setup.has_other_nodes;
         let paths = generation.files.iter().map(|file| file.path.clone()).collect();
@@ -410,6 +425,10 @@ impl<'a> Leader<'a> {
             self.step = message.step;
         }
         Some(outcome)
+    }
+
+    fn on_whole(&mut self, generation: &Generation) {
+        self.whole_files = generation.files.iter().map(FileVersion::from).collect();
     }
 
     fn store_generation(&mut self, generation: Generation, is_last: bool) -> Option<StoreOutcome> {
@@ -468,10 +487,15 @@ impl<'a> Leader<'a> {
     /// Writes what a restart has to know. With `is_final` the attempt has ended.
     fn write_note(&mut self, verdict: &Verdict, is_final: bool) {
         let mut note = RestartNote::default();
-        note.set_unfinished(
-            &verdict.unfinished,
-            is_final && self.setup.ranks == 1 && !self.setup.has_unseen_writers,
-        );
+        note.evidence = verdict.evidence.clone();
+        note.evidence.closed.extend(self.whole_files.iter().cloned());
+        let are_files_final = is_final && self.setup.ranks == 1 && !self.setup.has_unseen_writers;
+        let mut unfinished = verdict.unfinished.clone();
+        // A new job has no stored save, and learns only from this list what it must not start on.
+        if are_files_final && !self.setup.options.is_saved_by_exit {
+            unfinished.extend(self.tracker.doubtful_files(&note.evidence));
+        }
+        note.set_unfinished(&unfinished, are_files_final);
         note.has_overwritten_save = verdict.has_overwritten_save;
         note.stop_files = self.asked_stop_files().to_vec();
         note.extra_files.extend(self.tracker.extra_files().iter().cloned());
@@ -564,9 +588,8 @@ impl<'a> Leader<'a> {
         if end != RankEnd::Finished && !self.is_request_unread() {
             self.note_request();
             self.list();
-            if let Some(killed_at) = self.link.step_killed_at() {
-                let open = self.writers.open_at_kill(killed_at);
-                self.tracker.on_searched(&Vec::from_iter(open.iter().cloned()), &open, false);
+            if self.link.has_inner_failure() {
+                self.tracker.on_inner_failure(self.now());
             }
             let exit = match end {
                 RankEnd::Exited(exit) => Some(exit),
@@ -577,6 +600,9 @@ impl<'a> Leader<'a> {
         let has_restart_files = self.has_save || verdict.first_save_ns.is_some();
         if let RankEnd::Exited(_) = end {
             let generation = verdict.whole.take();
+            if let Some(generation) = generation.as_ref().filter(|_| !self.setup.has_other_nodes) {
+                self.on_whole(generation);
+            }
             // A note that the save is being written must not outlive it, also if the copy is cut short.
             self.write_note(&verdict, true);
             if verdict.has_answered {
@@ -604,6 +630,15 @@ impl<'a> Leader<'a> {
             self.link.notify(text);
         }
         self.stop_files.clear();
+        // An orderly end, which may count as a success, leaves no note for a save that is stored.
+        let is_all_stored = self.given_save.is_empty() && verdict.first_save_ns.is_none();
+        if end == RankEnd::Exited(ProgramExit::Clean) && is_all_stored {
+            self.whole_files.clear();
+            verdict
+                .evidence
+                .logs
+                .retain(|log| self.tracker.last_save().is_some_and(|save| save.has_file(log)));
+        }
         match end {
             RankEnd::Finished => drop(self.note.write(RestartNote::default())),
             _ => self.write_note(&verdict, true),

@@ -4,13 +4,14 @@ use super::WatcherSetup;
 use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
 use crate::restart_files::files::aside::{MoveError, MovedFiles};
 use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
-use crate::restart_files::files::note::NoteFile;
+use crate::restart_files::files::note::{NOTE_PREFIX, NoteFile};
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::choice::{
     FailedRestart, Reason, RestartChoice, RestartFacts, RestartPoint, choose_restart,
 };
 use crate::restart_files::rules::claim::{FileClaim, SHARED_NOTICE};
 use crate::restart_files::rules::completeness::Defect;
+use crate::restart_files::rules::evidence::Evidence;
 use crate::restart_files::rules::saves::{Generation, SaveRules};
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER};
 use dc_spool::checkpoint::{CheckpointError, CheckpointReader, StoredFile, StoredGeneration, StoredLink};
@@ -24,6 +25,8 @@ pub const BEGINS_AGAIN_NOTICE: &str = "starts again from the beginning";
 /// In the notice that a job has no save left, and may not begin again.
 pub const NO_RESTART_NOTICE: &str = "cannot be restarted";
 
+/// In the notice that a new job is not run on the files of an earlier one.
+pub const NO_START_NOTICE: &str = "is not started";
 /// In the notice that the stored files have other names than the program may look for.
 pub const RENAMED_NOTICE: &str = "does not match the patterns of this run";
 
@@ -59,6 +62,21 @@ pub struct PreparedRestart {
     /// The moves of a fall back after a failed restart. They are undone if this restart fails too.
     pub fallback_moves: Option<MovedFiles>,
     pub claim: FileClaim,
+}
+
+impl PreparedRestart {
+    fn refused(notice: String) -> Self {
+        Self { start: StartPoint::Refused, notices: vec![notice], ..Self::default() }
+    }
+
+    fn with_notices(notices: Vec<String>) -> Self {
+        Self { notices, ..Self::default() }
+    }
+}
+
+/// The option by which the user allows a start on files that dc cannot vouch for.
+fn insisting_option(is_script: bool) -> &'static str {
+    if is_script { "--requeue" } else { "--restarts" }
 }
 
 /// A generation in the job's spool.
@@ -111,6 +129,7 @@ pub fn prepare_restart(
         stored: stored.as_ref().map(|stored| &stored.generation),
         unfinished: &note.unfinished_paths(&listing),
         has_overwritten_save: note.has_overwritten_save,
+        evidence: &note.evidence,
         are_copies: matches!(&stored, Some(stored) if stored.has_new_times(&setup.cwd)),
         failed_restart,
         rejected_save: &note.rejected_save,
@@ -129,12 +148,17 @@ pub fn prepare_restart(
     if let Some((reason, remedy)) = loss
         && !setup.options.may_begin_again
     {
-        let notice = format!("{NO_RESTART_NOTICE}: {reason}; {remedy}");
-        return Ok(PreparedRestart {
-            start: StartPoint::Refused,
-            notices: vec![notice],
-            ..Default::default()
-        });
+        return Ok(PreparedRestart::refused(format!("{NO_RESTART_NOTICE}: {reason}; {remedy}")));
+    }
+    let renamed = stored
+        .as_ref()
+        .filter(|_| !rules.names_checkpoint)
+        .and_then(|stored| stored.renamed_notice(patterns));
+    if let Some(why) = &renamed
+        && !setup.options.may_begin_again
+    {
+        let option = insisting_option(setup.is_script);
+        return Ok(PreparedRestart::refused(format!("{NO_RESTART_NOTICE}: {why}, or give {option}")));
     }
     let mut moves = MovedFiles::new(&setup.cwd);
     let done = match stored.as_ref().filter(|_| choice.point == RestartPoint::Stored) {
@@ -160,17 +184,7 @@ pub fn prepare_restart(
     } else if claim.is_shared() {
         notices.push(format!("{SHARED_NOTICE}, so later files are not used"));
     }
-    if let Some(stored) = &stored
-        && !rules.names_checkpoint
-        && let Some(file) = stored.generation.files.first()
-        && patterns.match_path(&file.path, file.stamp).is_none()
-    {
-        notices.push(format!(
-            "{} {RENAMED_NOTICE}, which have the job's number or a node's name, so the program may not find it; give \
-             it {CHECKPOINT_PLACEHOLDER} in --restart-with",
-            escaped(&file.path)
-        ));
-    }
+    notices.extend(renamed);
     let is_ranked = |file: &&MatchedFile| file.rank.is_some();
     let ranks: BTreeSet<_> = listing.iter().filter(is_ranked).map(|file| file.rank).collect();
     if rules.ranks == 1 && ranks.len() == 1 && matches!(choice.point, RestartPoint::Own(_)) {
@@ -195,14 +209,15 @@ pub fn prepare_restart(
     Ok(PreparedRestart { start, generation, notices, fallback_moves, claim: next_claim })
 }
 
-/// Moves nothing and puts nothing back, since any file may be the other job's. A program gets files that dc would have
-/// repaired only if the user has asked for restarts.
+/// Moves nothing and puts nothing back, since any file may be the other job's. A program gets such files only if the
+/// user has asked for restarts.
 fn restart_beside_other_job(setup: &WatcherSetup, choice: &RestartChoice) -> PreparedRestart {
-    if choice.reason.is_some() && !setup.options.may_begin_again {
-        let notice = format!(
-            "{NO_RESTART_NOTICE}: its files may need repair, and {SHARED_NOTICE}; resume it when that job has ended"
-        );
-        return PreparedRestart { start: StartPoint::Refused, notices: vec![notice], ..Default::default() };
+    let has_files = choice.reason.is_some() || choice.point != RestartPoint::Beginning;
+    if has_files && !setup.options.may_begin_again {
+        let option = insisting_option(setup.is_script);
+        return PreparedRestart::refused(format!(
+            "{NO_RESTART_NOTICE}: {SHARED_NOTICE}; resume it when that job has ended, or give {option}"
+        ));
     }
     let start = match choice.point {
         RestartPoint::Beginning => StartPoint::Beginning,
@@ -213,19 +228,19 @@ fn restart_beside_other_job(setup: &WatcherSetup, choice: &RestartChoice) -> Pre
 }
 
 /// Moves the newest saves of an earlier job aside if they lack their marker, that job was writing them at its end, and
-/// one before them is whole. A program that finds its files by itself would take them. Returns lines for the user.
+/// one before them is whole. A program that finds its files by itself would take them.
 pub fn prepare_first_start(
     setup: &WatcherSetup,
     patterns: &FilePatterns,
     rules: &SaveRules,
     note_file: &NoteFile,
-) -> Result<Vec<String>, MoveError> {
+) -> Result<PreparedRestart, MoveError> {
     if rules.names_checkpoint {
-        return Ok(Vec::new());
+        return Ok(PreparedRestart::default());
     }
     let listing = patterns.list(&setup.cwd);
     if listing.is_empty() {
-        return Ok(Vec::new());
+        return Ok(PreparedRestart::default());
     }
     let mut cut_files = BTreeSet::new();
     for note in note_file.others() {
@@ -237,18 +252,18 @@ pub fn prepare_first_start(
         stored: None,
         unfinished: &BTreeSet::new(),
         has_overwritten_save: false,
+        evidence: &Evidence::default(),
         are_copies: false,
         failed_restart: None,
         rejected_save: "",
-        may_begin_again: false,
+        // The choice then names the unfinished files even if they are the only save.
+        may_begin_again: true,
     });
     let Some(Reason::Unfinished { name, defect: defect @ Defect::NoMarker }) = &choice.reason else {
-        let Some(path) = cut_files.first() else { return Ok(Vec::new()) };
-        return Ok(vec![format!(
-            "another job was writing {}, and the program gets it as it is; a resume of that job would use its last \
-             whole save",
-            escaped(path)
-        )]);
+        return Ok(match cut_files.first() {
+            Some(path) => start_on_cut_file(setup, path),
+            None => PreparedRestart::default(),
+        });
     };
     let finding = format!("{} of an earlier job {}", escaped(name), defect.text());
     let paths = Vec::from_iter(choice.aside.iter().cloned());
@@ -259,16 +274,30 @@ pub fn prepare_first_start(
         _ => false,
     };
     // Other files without a marker may be an initial state that the user has made.
-    let was_cut = !cut_files.is_disjoint(&choice.aside);
-    if is_in_use || !has_whole_save || !was_cut {
-        return Ok(vec![format!("{finding}; the program gets it as it is")]);
+    let Some(cut_file) = cut_files.intersection(&choice.aside).next() else {
+        return Ok(PreparedRestart::with_notices(vec![format!("{finding}; the program gets it as it is")]));
+    };
+    if is_in_use || !has_whole_save {
+        return Ok(start_on_cut_file(setup, cut_file));
     }
     let mut moves = MovedFiles::new(&setup.cwd);
     if let Err(error) = move_unfinished_saves(&listing, &choice, &mut moves) {
         moves.move_back();
         return Err(error);
     }
-    Ok([finding].into_iter().chain(moves.notice()).collect())
+    Ok(PreparedRestart::with_notices([finding].into_iter().chain(moves.notice()).collect()))
+}
+
+/// A new job gets a file that another job has not finished only if the user has asked for restarts.
+fn start_on_cut_file(setup: &WatcherSetup, path: &str) -> PreparedRestart {
+    let finding = format!("another job was writing {}", escaped(path));
+    if setup.options.may_begin_again {
+        return PreparedRestart::with_notices(vec![format!("{finding}, and the program gets it as it is")]);
+    }
+    let option = insisting_option(setup.is_script);
+    PreparedRestart::refused(format!(
+        "{NO_START_NOTICE}: {finding}; resume that job, remove the file and {NOTE_PREFIX}*, or give {option}"
+    ))
 }
 
 /// Moves saves aside for a restart that needs no stored files.
@@ -308,7 +337,7 @@ fn describe(choice: &RestartChoice, stored: Option<(&Generation, u64)>, is_scrip
         (RestartPoint::Nowhere, _) => format!(
             "{NO_RESTART_NOTICE}{why}, and no earlier save is stored; to start from the beginning remove it and resume, \
              or give {}",
-            if is_script { "--requeue" } else { "--restarts" }
+            insisting_option(is_script)
         ),
         _ if choice.reason.is_none() => return None,
         _ => format!("{BEGINS_AGAIN_NOTICE}{why}"),
@@ -338,6 +367,19 @@ impl StoredCheckpoint {
         }
         let generation = Generation { files, names: contents.names.clone() };
         Ok(Some(Self { reader, contents, generation, other_files, other_links }))
+    }
+
+    /// Says so if a program that finds its files by itself looks for other names than the stored ones.
+    fn renamed_notice(&self, patterns: &FilePatterns) -> Option<String> {
+        let file = self.generation.files.first()?;
+        if patterns.match_path(&file.path, file.stamp).is_some() {
+            return None;
+        }
+        Some(format!(
+            "{} {RENAMED_NOTICE}, which have the job's number or a node's name, so the program may not find it; give \
+             it {CHECKPOINT_PLACEHOLDER} in --restart-with",
+            escaped(&file.path)
+        ))
     }
 
     /// Puts the files back. What is in their way moves aside. Returns lines for the user.

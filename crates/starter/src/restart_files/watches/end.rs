@@ -105,6 +105,10 @@ impl RestartFileWatches {
         if !watch.ends.contains_key(&key) {
             let (end, is_on_request) = classify_end(watch, options, entry, key, report);
             watch.ends.insert(key, is_on_request);
+            let is_failure = !matches!(end, RankEnd::Finished | RankEnd::Exited(ProgramExit::Clean));
+            if is_failure && !is_on_request && !matches!(report.outcome, Outcome::Signalled(_)) {
+                watch.send(ToWatcher::InnerFailure);
+            }
             if entry.process.is_some() {
                 watch.send(ToWatcher::Ended(end));
             }

@@ -56,6 +56,8 @@ struct RestartFileWatch {
     test: TestStage,
     /// Whether a stop signal could cut a save short.
     is_saving: bool,
+    /// Whether the thread was told to look at the files before the stop signal.
+    has_announced_stop: bool,
     /// Whether a restart would find restart files.
     has_restart_files: bool,
     /// The recipe's rewritten input, which `{input}` in the command names.
@@ -308,7 +310,7 @@ impl RestartFileWatches {
     pub fn on_step_killed(&mut self, key: AttemptKey) {
         if let Some(watch) = self.get_mut(key) {
             watch.has_killed_step = true;
-            watch.send(ToWatcher::StepKilled);
+            watch.send(ToWatcher::InnerFailure);
         }
     }
 

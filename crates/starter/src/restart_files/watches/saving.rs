@@ -196,6 +196,13 @@ impl RestartFileWatches {
             };
             watch.send(ToWatcher::StopAwaitsSave(watch.grace.max(granted)));
         }
+        // A save that has begun since the last listing would be cut short, and taken for the answer to the signal.
+        let may_be_unseen =
+            !is_asked && !watch.is_saving && !watch.has_other_nodes && watch.watcher.is_some();
+        if may_be_unseen && !std::mem::replace(&mut watch.has_announced_stop, true) {
+            watch.is_saving = true;
+            watch.send(ToWatcher::StopIsDue);
+        }
         // Suspended ranks finish no save.
         let is_deferred = is_asked || watch.is_saving && !table.is_frozen();
         is_deferred && watch.deferred_stops.insert(key)

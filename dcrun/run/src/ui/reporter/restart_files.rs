@@ -2,7 +2,7 @@
 
 use dc_model::wire::FromStarter;
 use dc_model::{SubtaskId, format};
-use dc_starter::restart_files::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE};
+use dc_starter::restart_files::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, NO_START_NOTICE};
 use std::collections::BTreeSet;
 
 #[derive(Default, Debug)]
@@ -25,7 +25,11 @@ impl RestartFileLog {
                     self.without_files.insert(*subtask);
                 }
             }
-            FromStarter::Notice { text } if text.contains(NO_RESTART_NOTICE) => self.is_refused = true,
+            FromStarter::Notice { text }
+                if text.contains(NO_RESTART_NOTICE) || text.contains(NO_START_NOTICE) =>
+            {
+                self.is_refused = true
+            }
             FromStarter::Notice { text } if text.contains(BEGINS_AGAIN_NOTICE) => {
                 self.discarded = Some(text.clone())
             }

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from random_program import GRACE_S, Plan, dc_options, make_plan
+from random_program import GRACE_S, Fault, Plan, dc_options, make_plan
 
 PROGRAM = Path(__file__).resolve().with_name("random_program.py")
 SEEDS_AT_ONCE = 4
@@ -73,6 +73,12 @@ def lost_files(run: Run) -> list[str]:
     return lost
 
 
+def is_last_save_seen(plan: Plan, fault: Fault) -> bool:
+    """Whether dc has evidence of the last save before a fault: its marker, or the time to see it closed."""
+    rest_s = fault.delay_s if fault.moment == "saved" else plan.compute_s
+    return plan.has_marker or fault.moment == "start" or rest_s > 2
+
+
 def lost_saves(plan: Plan, run: Run) -> list[str]:
     """The restarts before the last save that was finished, where the next one cannot have overwritten that."""
     is_in_place = plan.layout in ("one file", "one directory")
@@ -86,6 +92,8 @@ def lost_saves(plan: Plan, run: Run) -> list[str]:
         elif event["event"] == "fault":
             fault = next(faults)
             has_begun_next = fault.is_stop or fault.moment in ("open", "part")
+            if not is_last_save_seen(plan, fault):
+                saved = 0
         elif event["event"] == "start":
             if event["step"] < saved and not (is_in_place and has_begun_next):
                 problems.append(f"it had saved step {saved}, and went on from {event['step']}")
@@ -109,7 +117,8 @@ def compare(seed: int) -> list[str]:
     start = guarded.first_restart()
     # Later restarts cannot be compared, since the runs then differ. Nor can those after a stop, which comes at any moment.
     if plain_start and start and not plan.faults[0].is_stop and not plain_start["is_damaged"]:
-        if start["is_damaged"] or start["step"] < plain_start["step"]:
+        is_earlier = start["step"] < plain_start["step"] and is_last_save_seen(plan, plan.faults[0])
+        if start["is_damaged"] or is_earlier:
             problems.append(f"it went on from {start}, and from {plain_start} under plain --restarts")
     # Before dc has seen two saves apart, nothing tells a shard that is newer than the marker from a log.
     is_faster_than_listings = plan.layout == "one directory" and plan.compute_s + plan.part_s < 0.05

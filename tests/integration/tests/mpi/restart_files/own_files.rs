@@ -7,9 +7,11 @@ use dc_test_support::random::{TestRng, count_from_env};
 use nix::sys::signal::Signal;
 use std::fs;
 
-/// Shell functions: `stored N` waits until dc has stored generation N, and `newest` prints the newest directory.
+/// Shell functions: `stored N` waits until dc has stored generation N, `copy_lost N` then removes that copy, and
+/// `newest` prints the newest directory.
 const FUNCTIONS: &str = r#"
     stored() { until find "$DC_SPOOL/ckpt" -name "*0$1.ckpt" ! -name '.*' 2>/dev/null | grep -q .; do sleep 0.02; done; }
+    copy_lost() { stored $1; find "$DC_SPOOL/ckpt" -name "*0$1.ckpt" -delete; }
     newest() { ls -d save-* 2>/dev/null | sort -V | tail -n 1; }
     save() { mkdir "save-$1"; echo "$1" >"save-$1/model"; echo "$1" >"save-$1/end"; }
 "#;
@@ -45,16 +47,62 @@ fn random_programs_never_end_with_less_than_under_plain_restarts() {
 fn kills_in_a_row_never_lead_to_older_files() {
     let test_dir = with_program(
         "echo from $(cat state); [ $DC_ATTEMPT != 4 ] || exit 0
-        [ $DC_ATTEMPT != 1 ] || { echo 5 >state; stored 1; echo 54 >state; }; kill -9 $$",
+        [ $DC_ATTEMPT != 1 ] || { echo 5 >state; stored 1; echo 54 >state; copy_lost 2; }; kill -9 $$",
     );
     let done = test_dir.dcrun("--checkpoint-files state ./program").run().assert_status(0);
     assert_eq!(done.stdout_text(), "from\nfrom 54\nfrom 54\nfrom 54\n");
 }
 
 #[test]
+fn a_file_that_the_programs_end_has_closed_gives_way_to_the_stored_one() {
+    for (lines, end) in [
+        (99, "kill -9 $$"),
+        (200, "kill -9 $$"),
+        (200, "kill -9 $PPID $$"),
+        (200, "exit 1"),
+        (200, "sh -c 'kill -9 $$'; exec 3>&-; sleep 0.5; exit 137"),
+    ] {
+        let test_dir = with_program(&format!(
+            "[ $DC_ATTEMPT = 1 ] || exec wc -l <state
+            seq 100 >state; stored 1; text=$(seq {lines}); exec 3>state; echo \"$text\" >&3; {end}"
+        ));
+        let done = test_dir.dcrun("--restarts 1 --checkpoint-files state ./program").run().assert_status(0);
+        assert_eq!(done.stdout_text(), "100\n", "{lines} lines, {end}");
+        assert_eq!(read(&test_dir, ".state.aside").lines().count(), lines);
+    }
+}
+
+#[test]
+fn a_save_that_begins_just_before_the_stop_is_no_answer_to_it() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exec cat state
+        echo whole >state; stored 1; exec 3>state; echo cut short >&3; kill $(cat dcrun.pid 3>&-); exec sleep 600",
+    );
+    test_dir.write_script(
+        "start",
+        "echo $$ >dcrun.pid; exec dcrun --continue job --checkpoint-files state ./program",
+    );
+    let start = || test_dir.command(test_dir.path("start")).env("DC_GRACE", "1").run();
+    let _ = start().assert_status(143);
+    assert_eq!(start().assert_status(0).stdout_text(), "whole\n");
+}
+
+#[test]
+fn only_the_unfinished_one_of_saves_by_date_moves_aside() {
+    let test_dir = with_program(
+        r#"[ -z "$1" ] || exec ls rst_*
+        for day in 1 2; do echo $day >rst_2016-10-0${day}_00:00:00; stored $day; done
+        exec 3>rst_2016-10-03_00:00:00; echo 3 >&3; kill -9 $$"#,
+    );
+    let dcrun = test_dir.dcrun("--checkpoint-files rst_* --restart-with").arg("{command} {checkpoint}");
+    let done = dcrun.arg("./program").run().assert_status(0).assert_stderr(&["goes on from rst_2016-10-02"]);
+    assert_eq!(done.stdout_text(), "rst_2016-10-01_00:00:00\nrst_2016-10-02_00:00:00\n");
+}
+
+#[test]
 fn a_file_that_gets_longer_with_each_save_is_stored_and_each_restart_is_named() {
     let test_dir = with_program(
-        "[ $DC_ATTEMPT != 3 ] || exit 0; [ $DC_ATTEMPT != 2 ] || { seq 1000 >ck.1.9; kill -9 $$; }
+        "[ $DC_ATTEMPT != 3 ] || exit 0; [ $DC_ATTEMPT != 2 ] || { seq 1000 >ck.1.9; stored 2; kill -9 $$; }
         echo other >ck.11.5; step=0
         until find $DC_SPOOL/ckpt -name '*1.ckpt' ! -name '.*' 2>/dev/null | grep -q .; do
             step=$((step + 1)); seq $step -1 1 >ck.1.1; sleep 0.3
@@ -135,15 +183,15 @@ fn an_exit_that_may_be_due_to_a_request_is_never_silent() {
 
 #[test]
 fn an_earlier_jobs_cut_save_moves_aside_and_a_users_own_state_stays() {
-    for (options, whole, found, notice) in [
-        (MARKED, "save 1; stored 1", "save-1\n", "save-2 to .save-2.aside"),
-        (MARKED, ":", "save-2\n", "the program gets it as it is"),
-        ("", "save 1", "save-2\n", "the program gets it as it is"),
+    for (options, whole, status, found, notice) in [
+        (MARKED, "save 1; stored 1", 0, "save-1\n", "save-2 to .save-2.aside"),
+        (MARKED, ":", 125, "", "is not started: another job was writing save-2/model"),
+        ("", "save 1", 0, "save-2\n", "the program gets it as it is"),
     ] {
         let test_dir = with_program(&format!("{whole}; mkdir save-2; echo 2 >save-2/model; kill -9 $$"));
         let _ = test_dir.dcrun(&format!("--restart-on none {options} ./program")).run().assert_status(137);
         test_dir.write_script("next", &format!("{FUNCTIONS} newest"));
-        let done = test_dir.dcrun(&format!("{MARKED} ./next")).run().assert_status(0);
+        let done = test_dir.dcrun(&format!("{MARKED} ./next")).run().assert_status(status);
         assert_eq!(done.assert_stderr(&[notice]).stdout_text(), found);
     }
 }
@@ -189,7 +237,7 @@ fn a_task_has_no_file_of_one_with_a_longer_number() {
 fn a_restart_that_fails_on_the_programs_files_gets_the_stored_ones() {
     let test_dir = with_program(
         "[ $DC_ATTEMPT = 1 ] || { grep -x good state; exit; }
-        echo good >state; stored 1; echo torn >state; kill -9 $$",
+        echo good >state; stored 1; echo torn >state; copy_lost 2; kill -9 $$",
     );
     let done = test_dir.dcrun("--restarts 2 --checkpoint-files state ./program").run().assert_status(0);
     assert_eq!(done.stdout_text(), "good\n");
@@ -388,13 +436,15 @@ fn copied_saves_keep_the_order_of_their_steps() {
 }
 
 #[test]
-fn a_new_job_is_told_of_a_cut_save_and_a_continued_one_of_its_directory() {
-    let test_dir =
-        with_program("[ $DC_ATTEMPT = 1 ] || exit 0; echo whole >state; stored 1; : >state; kill -9 $$");
+fn a_new_job_is_refused_a_cut_save_and_a_continued_one_is_told_of_its_directory() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exit 0; echo whole >state; stored 1; exec 3>state; echo whol >&3; kill -9 $$",
+    );
     let line = "--continue job --restart-on none --checkpoint-files state ./program";
     let _ = test_dir.dcrun(line).run().assert_status(137);
-    let new_job = test_dir.dcrun("--checkpoint-files state true").run().assert_status(0);
-    let _ = new_job.assert_stderr(&["another job was writing state"]);
+    let new_job = test_dir.dcrun("--checkpoint-files state echo ran").run().assert_status(125);
+    assert_eq!(new_job.assert_stderr(&["another job was writing state", "--restarts"]).stdout_text(), "");
+    let _ = test_dir.dcrun("--restarts 1 --checkpoint-files state true").run().assert_status(0);
     let copy = TestDir::new();
     fs::rename(test_dir.path("job"), copy.path("job")).unwrap();
     let in_copy = copy.dcrun(line).run();
@@ -415,9 +465,10 @@ fn saves_after_the_success_of_one_rank_are_not_discarded() {
 
 #[test]
 fn the_save_of_a_finished_case_comes_back_only_by_a_resume() {
+    // The byte at offset 15 of the note says that the save was removed.
     let program = "[ $DC_ATTEMPT = 1 ] || { cat state || echo none; exit; }
-        echo first >new; mv new state; stored 1; while [ -e .dc-saving-* ]; do sleep 0.02; done
-        rm state; until [ -e .dc-saving-* ]; do sleep 0.1; done; kill -9 $$";
+        echo first >new; mv new state; stored 1; rm state
+        until od -An -tu1 -j15 -N1 .dc-saving-* | grep -qw 1; do sleep 0.1; done; kill -9 $$";
     let line = "--continue job --checkpoint-files state ./program";
     let asked = with_program(program);
     let with_restarts = asked.dcrun(&format!("--restarts 1 {line}")).env("DC_GRACE", "1").start();
