@@ -117,7 +117,7 @@ fn a_file_takes_the_place_of_a_stored_one_only_if_it_was_seen_closed_or_marked()
         ("state", "state inherited state?", "stored -state"),
         ("state", "state?", "own state"),
         ("r* told", "r1 stored r2 r3?", "own r2 -r3"),
-        ("s* told", "sa stored sb?", "stored -sb"),
+        ("{a,b} told", "a stored b?", "stored -b"),
         ("c*", "c1/a stored c2/a? c3/a?", "stored -c2/a -c3/a"),
         ("c*", "c1/a inherited c2/a? c3/a?", "stored -c2/a -c3/a"),
         ("c* done=end", "c1/a c1/end stored c2/a? c2/end?", "own c2"),
