@@ -42,16 +42,16 @@ pub(crate) fn apply(
     if let Some(name) = &job.recipe {
         let say = |text: &str| format!("--recipe {}: {text}", escaped(name));
         let recipe = load_recipe(name, at).map_err(|why| say(&why.to_string()))?;
-        match apply_recipe(&recipe, job, cwd, at) {
-            Ok(RecipeOutcome { options, warnings }) => {
-                warnings.iter().for_each(|text| messages::print_message(&say(text)));
-                defaults = options;
-            }
-            Err(why) => {
-                messages::print_message(&say(&format!("the job runs without checkpoints: {why}")));
-                return Ok(());
-            }
+        let outcome = apply_recipe(&recipe, job, cwd, at)
+            .map_err(|why| say(&format!("{why}; without --recipe the job runs, but has no checkpoints")))?;
+        if !outcome.doubts.is_empty() && !job.insists_on_restarts {
+            let doubts = outcome.doubts.join("; ");
+            return Err(say(&format!("{doubts}; give --restarts N to run it all the same")));
         }
+        for text in outcome.doubts.iter().chain(&outcome.warnings) {
+            messages::print_message(&say(text));
+        }
+        defaults = outcome.options;
     }
     let Some(mut files) = job.restart_files.resolve(defaults).map_err(|error| error.to_string())? else {
         return Ok(());
@@ -95,6 +95,7 @@ fn apply_recipe(
             .map(|(name, value)| format!("{}={}\n", name.display(), value.display()))
             .collect(),
         has_patterns: !job.restart_files.checkpoint_files.is_empty(),
+        has_marker: job.restart_files.checkpoint_done.is_some(),
         dcrun: std::env::current_exe().unwrap_or_else(|_| "dcrun".into()).display().to_string(),
     };
     let mut outcome = recipe.apply(&subjects, &|file| read_text(&cwd.join(file)))?;

@@ -1,7 +1,8 @@
 //! The keys and rules of a recipe's file. Users have files of their own, so keys are only ever added.
 
-use regex_lite::{Regex, RegexBuilder};
+use regex_lite::{Captures, Regex, RegexBuilder};
 use serde::Deserialize;
+use std::collections::BTreeSet;
 
 /// A regular expression in which `^` and `$` match at each line.
 #[derive(Deserialize, Debug)]
@@ -51,15 +52,62 @@ pub(super) struct CheckRule {
     pub unless: Option<LineRegex>,
     /// The name of a value. A match of `when` does not count if its first group divides that value.
     pub unless_divides: Option<String>,
+    /// Whether the rule is skipped if the user has named a marker.
+    #[serde(default)]
+    pub unless_marker: bool,
+    /// Whether the rule sees a number in the place of each variable that is constant.
+    #[serde(default)]
+    pub ignores_constants: bool,
     pub error: Option<String>,
+    /// Why a restart may give a wrong result.
+    pub doubt: Option<String>,
     pub warning: Option<String>,
+}
+
+/// How an input defines and uses variables.
+#[derive(Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub(super) struct VariableSyntax {
+    /// The groups are a name and its value.
+    definition: LineRegex,
+    /// The group that matches is a name.
+    reference: LineRegex,
+    /// Matches a value that is constant if the variables in it are.
+    constant: LineRegex,
+}
+
+impl VariableSyntax {
+    /// The text with a 1 for each reference to a constant.
+    pub(super) fn without_constants(&self, text: &str) -> String {
+        let mut changing = BTreeSet::new();
+        loop {
+            let count = changing.len();
+            for found in self.definition.0.captures_iter(text) {
+                let Some((name, value)) = found.get(1).zip(found.get(2)) else { continue };
+                if !self.constant.0.is_match(&self.fill_in(value.as_str(), &changing)) {
+                    changing.insert(name.as_str());
+                }
+            }
+            if changing.len() == count {
+                return self.fill_in(text, &changing);
+            }
+        }
+    }
+
+    fn fill_in(&self, text: &str, changing: &BTreeSet<&str>) -> String {
+        let replace = |found: &Captures| match found.iter().skip(1).flatten().next() {
+            Some(name) if !changing.contains(name.as_str()) => "1".to_owned(),
+            _ => found[0].to_owned(),
+        };
+        self.reference.0.replace_all(text, replace).into_owned()
+    }
 }
 
 /// A list of the things of one kind that are known to continue at a restart.
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub(super) struct KnownRule {
-    /// The words before a name in the warning, such as `fix`.
+    /// The words before a name in the message, such as `fix`.
     pub what: String,
     #[serde(rename = "in", default)]
     pub subject: RuleSubject,
@@ -68,6 +116,8 @@ pub(super) struct KnownRule {
     find: LineRegex,
     /// The known names, with white space between them.
     names: String,
+    /// Finds the names that the input itself defines, which are known too.
+    declared: Option<LineRegex>,
 }
 
 impl KnownRule {
@@ -79,8 +129,8 @@ impl KnownRule {
         })
     }
 
-    /// The names in a text that are not in the list, in their order.
-    pub(crate) fn unknown_names<'a>(&self, text: &'a str) -> Vec<&'a str> {
+    /// The names in a text that are neither in the list nor declared in the input, in their order.
+    pub(crate) fn unknown_names<'a>(&self, text: &'a str, input: &str) -> Vec<&'a str> {
         let places = match &self.within {
             Some(within) => first_groups(&within.0, text),
             None => vec![text],
@@ -89,7 +139,11 @@ impl KnownRule {
         for place in places {
             names.extend(first_groups(&self.find.0, place));
         }
-        names.retain(|name| !self.knows(name));
+        let declared = match &self.declared {
+            Some(declared) => first_groups(&declared.0, input),
+            None => Vec::new(),
+        };
+        names.retain(|name| !self.knows(name) && !declared.contains(&name.trim_start_matches('-')));
         names
     }
 }
@@ -128,6 +182,7 @@ pub(crate) struct Recipe {
     pub(super) interval: Option<u32>,
     pub(super) include: Option<LineRegex>,
     pub(super) continuation: Option<LineRegex>,
+    pub(super) variables: Option<VariableSyntax>,
     #[serde(default)]
     pub(super) value: Vec<ValueRule>,
     #[serde(default)]

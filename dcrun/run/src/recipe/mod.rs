@@ -34,6 +34,8 @@ pub(crate) struct RecipeSubjects {
     pub environment: String,
     /// Whether the user has named the restart files.
     pub has_patterns: bool,
+    /// Whether the user has named their marker.
+    pub has_marker: bool,
     /// The path of this executable.
     pub dcrun: String,
 }
@@ -42,6 +44,8 @@ pub(crate) struct RecipeSubjects {
 #[derive(Debug)]
 pub(crate) struct RecipeOutcome {
     pub options: RestartFileOptions,
+    /// Why a restart may give a wrong result.
+    pub doubts: Vec<String>,
     pub warnings: Vec<String>,
 }
 
@@ -71,8 +75,6 @@ impl Recipe {
         subjects: &RecipeSubjects,
         read: &dyn Fn(&str) -> io::Result<String>,
     ) -> Result<RecipeOutcome, RecipeRefusal> {
-        let run = run::RecipeRun::new(self, subjects, read)?;
-        let warnings = run.check()?;
-        Ok(RecipeOutcome { options: run.options()?, warnings })
+        run::RecipeRun::new(self, subjects, read)?.outcome()
     }
 }

@@ -1,7 +1,7 @@
 //! Applies the rules of a recipe to one run.
 
 use super::format::{CheckRule, EditRule, Recipe, RuleSubject, ValueRule};
-use super::{INCLUDES_MAX, INPUT_BYTES_MAX, RecipeRefusal, RecipeSubjects};
+use super::{INCLUDES_MAX, INPUT_BYTES_MAX, RecipeOutcome, RecipeRefusal, RecipeSubjects};
 use crate::cli::restart_files::parse_save_method;
 use dc_model::job::{COMMAND_PLACEHOLDER, RestartFileOptions};
 use dc_model::syntax::shell;
@@ -42,8 +42,8 @@ impl<'a> RecipeRun<'a> {
         Ok(run)
     }
 
-    /// Returns the warnings about the run, unless a check refuses it.
-    pub(crate) fn check(&self) -> Result<Vec<String>, RecipeRefusal> {
+    pub(crate) fn outcome(&self) -> Result<RecipeOutcome, RecipeRefusal> {
+        let mut doubts = Vec::new();
         let mut warnings = Vec::new();
         for rule in &self.recipe.check {
             if !self.applies(rule) {
@@ -52,14 +52,21 @@ impl<'a> RecipeRun<'a> {
             if let Some(error) = &rule.error {
                 return Err(RecipeRefusal::ByRule(error.clone()));
             }
+            doubts.extend(rule.doubt.clone());
             warnings.extend(rule.warning.clone());
         }
-        warnings.extend(self.warning_of_unknown_names());
-        Ok(warnings)
+        doubts.extend(self.doubt_of_unknown_names());
+        Ok(RecipeOutcome { options: self.options()?, doubts, warnings })
     }
 
     fn applies(&self, rule: &CheckRule) -> bool {
-        let text = self.text(rule.subject);
+        if rule.unless_marker && self.subjects.has_marker {
+            return false;
+        }
+        let whole_text = self.text(rule.subject);
+        let syntax = self.recipe.variables.as_ref().filter(|_| rule.ignores_constants);
+        let without_constants = syntax.map(|syntax| syntax.without_constants(whole_text));
+        let text = without_constants.as_deref().unwrap_or(whole_text);
         if let Some(unless) = &rule.unless
             && unless.0.is_match(text)
         {
@@ -71,10 +78,10 @@ impl<'a> RecipeRun<'a> {
         when.0.captures_iter(text).any(|found| !divides(first_group(&found), &multiple))
     }
 
-    fn warning_of_unknown_names(&self) -> Option<String> {
+    fn doubt_of_unknown_names(&self) -> Option<String> {
         let mut unknown = Vec::new();
         for rule in &self.recipe.known {
-            for name in rule.unknown_names(self.text(rule.subject)) {
+            for name in rule.unknown_names(self.text(rule.subject), self.text(RuleSubject::Input)) {
                 let named = format!("{} {name}", rule.what);
                 if !unknown.contains(&named) {
                     unknown.push(named);
@@ -91,7 +98,7 @@ impl<'a> RecipeRun<'a> {
         Some(format!("not known to continue at a restart, so results may differ: {}", unknown.join(", ")))
     }
 
-    pub(crate) fn options(&self) -> Result<RestartFileOptions, RecipeRefusal> {
+    fn options(&self) -> Result<RestartFileOptions, RecipeRefusal> {
         let recipe = self.recipe;
         let mut options = RestartFileOptions {
             restart_command: self.restart_command()?,

@@ -129,6 +129,8 @@ fn ordinary_runs_get_no_warning() {
         bond_style harmonic; fix cmap all cmap c.cmap; read_data d fix cmap crossterm CMAP; pair_coeff * * none
         # fix 9 all gcmc
         variable a equal sqrt(2)*ramp(1,2) # random(); print """; text; """; restart 1000 r; fix 1 all npt temp 1 1 1
+        variable p equal press; variable t index 300; variable u equal 2*${t}+$(v_t*dt); fix 4 all nvt temp $t ${u} 1
+        group solid type 1; fix 5 solid move wiggle 1 0 0 9 units box; compute v all voronoi/atom surface solid
         compute m all msd com yes; fix 2 all ave/time 10 10 100 c_m[4] file append.txt title1 "no append here"
         fix 3 all print 10 "$(step) append" file p.txt screen no; dump 1 all custom/gz 10 a.gz id x
         dump_modify 1 sort id element C H format line "%d %g" thresh x < 3.0e-2 region low flush yes
@@ -136,15 +138,19 @@ fn ordinary_runs_get_no_warning() {
     let qe =
         "&CONTROL calculation = 'relax', title = 'x = 1' ! lberry = .true.; /; &system celldm(1)=9, nat=1 /
         ATOMIC_SPECIES; Si 28 Si_ONCV.upf; ATOMIC_POSITIONS (alat); Si 0 0 0; K_POINTS {gamma}";
+    let own_options =
+        format!("add_argument('-d', '--data-path')\nclass A:\n    rank: int = 8\n{RESUMING_SCRIPT}");
     let openfoam = "startFrom latestTime;\nstopAt endTime;\nfunctions { #includeFunc yPlus\n a { type forces;} } // type x;";
     for (name, command, input) in [
         ("lammps", "-in in", lammps),
         ("gromacs", "mdrun -v -deffnm md -ntomp 2 -npme -1 -nb gpu", ""),
         ("qe", "-nk 2 -in in", qe),
         ("openfoam", "-parallel", openfoam),
+        ("transformers", "a.py --output_dir o --data-path d --rank=4", &own_options),
         ("transformers", "a.py --output_dir o --do_train --save_steps=5 --bf16", RESUMING_SCRIPT),
     ] {
-        assert_eq!(outcome(name, command, input).unwrap().warnings, [""; 0], "{name}");
+        let RecipeOutcome { doubts, warnings, .. } = outcome(name, command, input).unwrap();
+        assert_eq!([doubts, warnings].concat(), [""; 0], "{name}");
     }
 }
 
@@ -153,6 +159,14 @@ fn what_is_not_known_to_continue_is_named() {
     for (line, wanted) in [
         ("fix 1 all never/seen 1; compute 1 all hma", "fix never/seen, compute hma"),
         ("fix 1 all reaxff/species 1 1 1 s.out", "fix reaxff/species"),
+        ("compute 1 all voronoi/atom only_group occupation", "keyword occupation"),
+        ("compute 1 all msd com yes average yes", "keyword average"),
+        ("compute 1 all chunk/atom molecule ids once", "keyword ids"),
+        ("compute 1 all pe invented", "keyword invented"),
+        ("fix 1 all langevin 1 1 1 9 tally yes", "keyword tally"),
+        ("fix 1 all wall/gran hooke 1 NULL 1 NULL 0 0 zplane 0 1 wiggle z 1 1", "keyword wiggle"),
+        ("variable t equal temp; variable u equal 2*v_t; fix 1 all nvt temp ${u} 1 1", "that changes"),
+        ("variable e equal pe; fix 1 all addforce $e 0 0", "that changes"),
         ("kim init a real", "command kim"),
         ("pair_style hybrid lj/cut 2.5 srp 0.8; pair_coeff * *", "pair_style srp"),
         ("bond_style quartic", "style quartic"),
@@ -163,14 +177,14 @@ fn what_is_not_known_to_continue_is_named() {
         ("if \"1 > 0\" then \"print a\" \"unfix 1\"", "then unfix"),
         ("if '1 > 0' then 'print a' 'unfix 1'", "then unfix"),
         ("print \"a\" append file", "append"),
-        ("fix 1 all print 5 \"a\" append file", "fix print with append"),
+        ("fix 1 all print 5 \"a\" append file", "keyword append"),
         ("fix 1 all ave/time 1 30 30 v_a", "multiple"),
         ("fix 1 all rigid molecule infile f", "infile"),
         ("fix 1 all wall/lj93 zlo EDGE 1 1 1; fix 2 all npt", "EDGE"),
     ] {
         let input = format!("read_data d; restart 100 r; {line}; run 200");
-        let warnings = outcome("lammps", "-in in", &input).unwrap().warnings.concat();
-        assert!(warnings.contains(wanted), "{line}: {warnings}");
+        let doubts = outcome("lammps", "-in in", &input).unwrap().doubts.concat();
+        assert!(doubts.contains(wanted), "{line}: {doubts}");
     }
     for (name, command, input, wanted) in [
         ("gromacs", "mdrun -plumed p.dat -noappend", "", "option -plumed, option -noappend"),
@@ -183,19 +197,18 @@ fn what_is_not_known_to_continue_is_named() {
             "function object particles",
         ),
         ("transformers", "a.py --output_dir o --deepspeed d", RESUMING_SCRIPT, "option --deepspeed"),
-        ("transformers", "-m a --output_dir o", "", "cannot see"),
         ("openfoam", "", "startFrom latestTime;\nstartTime -40;\nendTime 10;", "negative times"),
     ] {
-        let warnings = outcome(name, command, input).unwrap().warnings.concat();
-        assert!(warnings.contains(wanted), "{name}: {warnings}");
+        let doubts = outcome(name, command, input).unwrap().doubts.concat();
+        assert!(doubts.contains(wanted), "{name}: {doubts}");
     }
 }
 
-fn assert_warning(name: &str, command: &str, input: &str, wanted: Option<&str>) {
-    let warnings = outcome(name, command, input).unwrap().warnings.concat();
+fn assert_doubt(name: &str, command: &str, input: &str, wanted: Option<&str>) {
+    let doubts = outcome(name, command, input).unwrap().doubts.concat();
     match wanted {
-        Some(wanted) => assert!(warnings.contains(wanted), "{input}: {warnings}"),
-        None => assert_eq!(warnings, "", "{input}"),
+        Some(wanted) => assert!(doubts.contains(wanted), "{input}: {doubts}"),
+        None => assert_eq!(doubts, "", "{input}"),
     }
 }
 
@@ -220,7 +233,7 @@ fn commands_between_runs_are_named_if_a_restart_may_change_them() {
         ("restart 10 r; write_dump all atom a modify append yes", None),
     ] {
         let lines = lines.replace("AVERAGE", "fix a all ave/time 2 5 10 c_t");
-        assert_warning("lammps", "-in in", &format!("read_data d; {lines}; run 10"), wanted);
+        assert_doubt("lammps", "-in in", &format!("read_data d; {lines}; run 10"), wanted);
     }
 }
 
@@ -238,7 +251,7 @@ fn several_trainings_in_one_script_are_named() {
         ("if a:\n    TRAIN\nelse:\n    trainer.train()", None),
     ] {
         let script = script.replace("TRAIN", RESUMING_SCRIPT);
-        assert_warning("transformers", "a.py --output_dir o", &script, wanted);
+        assert_doubt("transformers", "a.py --output_dir o", &script, wanted);
     }
 }
 

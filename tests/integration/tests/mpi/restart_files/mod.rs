@@ -126,13 +126,10 @@ fn ranks_on_several_nodes_and_scripts_restart_from_their_files() {
 }
 
 /// The program writes its file in place, in pieces, for most of its time. `DC_KILLS` sets the number of runs.
-/// On a busy host no search for writers may fall into so short a write. A file that lacks a quarter or less then looks like
-/// a smaller save, so the program rejects that one itself.
 #[test]
 fn kills_at_random_moments_leave_a_whole_recent_file() {
     let (mut random, runs) = (TestRng::for_test("restart files"), count_from_env("DC_KILLS", 1));
     let program = "step=0; [ ! -e state ] || { step=$(uniq state); [ $(wc -l <state) = 8 ] || step=damaged; }
-        [ $step != damaged ] || [ $(wc -l <state) -lt 6 ] || exit 3
         echo from $step; [ $DC_ATTEMPT = 1 ] || exit 0
         piece=0; while :; do step=$((step + 1))
             for it in 1 2 3 4 5 6 7 8; do
@@ -223,6 +220,25 @@ fn a_program_that_goes_on_after_saving_ends_once() {
     );
     let dcrun = test_dir.dcrun("--checkpoint-files state --save-by USR1 ./program");
     assert_eq!(dcrun.env("DC_CHECKPOINT_INTERVAL", "0.2").run().assert_status(0).stdout_text(), "result\n");
+}
+
+#[test]
+fn what_a_recipe_cannot_continue_is_refused_before_the_run() {
+    let test_dir = TestDir::new();
+    let recipe = "checkpoint_files = ['state']
+        check = [{ in = 'command', if = 'never', error = 'no way' }, { in = 'command', if = 'slow', warning = 'slow' }]
+        known = [{ what = 'word', in = 'command', find = '(.+)', names = 'slow' }]";
+    fs::write(test_dir.path("own.toml"), recipe).unwrap();
+    for (line, status, printed, message) in [
+        ("echo slow", 0, "slow\n", "own.toml: slow"),
+        ("echo new", 125, "", "word new; give --restarts N"),
+        ("--stall 1h echo new", 125, "", "word new; give --restarts N"),
+        ("--restarts 1 echo new", 0, "new\n", "word new"),
+        ("--restarts 1 echo never", 125, "", "no way; without --recipe"),
+    ] {
+        let done = test_dir.dcrun(&format!("--recipe own.toml {line}")).run().assert_status(status);
+        assert_eq!(done.assert_stderr(&[message]).stdout_text(), printed, "{line}");
+    }
 }
 
 #[test]

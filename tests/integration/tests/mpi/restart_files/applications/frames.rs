@@ -64,14 +64,14 @@ run 10
 "#;
 
 /// Compares the outputs of a killed run with those of an undisturbed one, and returns the killed run's directory.
-fn compare_runs(lammps: &Path, input: &str, outputs: &[&str]) -> TestDir {
+fn compare_runs(lammps: &Path, options: &str, input: &str, outputs: &[&str]) -> TestDir {
     let run = |stop: &str| {
         let test_dir = TestDir::new();
         test_dir.write("data", DATA);
         test_dir.write("in", input);
         test_dir.write("stop", stop);
         test_dir.write_script("lmp", &format!("echo $$ >pid; exec {} \"$@\"", lammps.display()));
-        let done = test_dir.dcrun("--recipe lammps --mpi=native ./lmp -in in").run().assert_status(0);
+        let done = test_dir.dcrun(&format!("--recipe lammps {options} ./lmp -in in")).run().assert_status(0);
         assert_eq!(done.stdout_text().matches("Reading data file").count(), 1, "{}", done.stdout_text());
         test_dir
     };
@@ -85,9 +85,10 @@ fn compare_runs(lammps: &Path, input: &str, outputs: &[&str]) -> TestDir {
 }
 
 pub fn check(lammps: &Path) {
-    let killed = compare_runs(lammps, INPUT, &OUTPUTS);
+    let killed = compare_runs(lammps, "--mpi=native", INPUT, &OUTPUTS);
     assert!(killed.path("dump.bin.after-100").exists() && killed.path("print.txt.after-200").exists());
-    let killed = compare_runs(lammps, INPUT_BETWEEN_RUNS, &["snap.txt", "two words.txt"]);
+    let killed =
+        compare_runs(lammps, "--mpi=native --restarts 3", INPUT_BETWEEN_RUNS, &["snap.txt", "two words.txt"]);
     assert_eq!(fs::read_to_string(killed.path("mean.txt.dc-part1")).unwrap(), "2\n");
 }
 
