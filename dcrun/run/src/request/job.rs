@@ -68,6 +68,8 @@ pub(crate) struct NewJobRequest {
     pub wants_restarts: bool,
     /// Whether a job with restart files may discard its saves: it has `--restarts` or `--stall`.
     pub may_begin_again: bool,
+    /// Whether the user has typed `--restarts`, and so accepts the doubts of a recipe.
+    pub insists_on_restarts: bool,
     pub restart_files: RestartFileArgs,
     /// The name or file of `--recipe`.
     pub recipe: Option<String>,
@@ -196,6 +198,7 @@ pub(super) fn parse_new_job_task(
     let job = NewJobRequest {
         wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
         may_begin_again: has_restarts_or_stall && allows_restarts,
+        insists_on_restarts: cli.restarts.is_some() && allows_restarts,
         restart_files: cli.restart_files,
         recipe: cli.recipe,
         nodes,
