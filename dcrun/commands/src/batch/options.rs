@@ -299,7 +299,14 @@ fn find_option<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::A
     with(&|known| known == long).or_else(|| with(&|known| known.starts_with(long)))
 }
 
-/// Returns the words of an `#SBATCH` line that dc supports, and adds the other options to `ignored`.
+/// The options of sbatch that dcbatch lacks, and that change only a job's speed, placement or priority, or what sbatch
+/// prints.
+const HARMLESS_SBATCH_OPTIONS: &str = "--acctg-freq --cluster-constraint --contiguous --core-spec -S --cores-per-socket \
+    --cpu-freq --delay-boot --extra-node-info -B --gpu-freq --gres-flags --mcs-label --mem-bind --network \
+    --ntasks-per-socket --oversubscribe -s --parsable --power --prefer --priority --profile --quiet -Q --segment \
+    --sockets-per-node --spread-job --stepmgr --switches --thread-spec --use-min-nodes --verbose -v --wait-all-nodes --x11";
+
+/// Returns the words of an `#SBATCH` line that dc supports, and adds the harmless ones among the others to `ignored`.
 pub(crate) fn filter_sbatch_options(
     words: Vec<String>,
     ignored: &mut Vec<String>,
@@ -324,6 +331,11 @@ pub(crate) fn filter_sbatch_options(
             let value = if has_value || !needs_value { None } else { words.next() };
             supported.push(word);
             supported.extend(value);
+        } else if !HARMLESS_SBATCH_OPTIONS.split_whitespace().any(|harmless| harmless == name) {
+            return Err(format!(
+                "dcbatch has no option {}: correct or remove it; sbatch has more options",
+                name.escape_debug()
+            ));
         } else {
             let value = if has_value { None } else { words.next_if(|next| !next.starts_with('-')) };
             match value {

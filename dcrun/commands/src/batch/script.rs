@@ -241,6 +241,7 @@ mod tests {
     fn script_errors_name_the_line_and_cause() {
         let error_of = |text: &str| script(text).unwrap().supported_options().unwrap_err().to_string();
         assert!(error_of("#!/bin/sh\n#DC --nonsense\n").starts_with("job.sh, line 2: "));
+        assert!(error_of("#!/bin/sh\n#SBATCH --dependancy=afterok:1\n").contains("no option --dependancy"));
         assert!(error_of("#!/bin/sh\n#DC -n\n").contains("line 2"));
         assert!(error_of("#!/bin/sh\n#DC other.sh\n").contains("line 2"));
         assert!(error_of("#!/bin/sh\n\n#SBATCH -J 'x\n").contains("line 3: a quote"));

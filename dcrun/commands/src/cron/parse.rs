@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn options_apply_to_one_entry_and_variables_to_all_below() {
         let text = "\u{feff}HOME = \"/my home\"\r\nSHELL=/bin/bash\n#DC -n 4 --overlap=queue --catch-up none -D sub\n# text\n\
-                    #SCRON --nonsense\n 30\t2 * *  1-5 ./bin/a x=$(date +\\%F)  b\rCRON_TZ=Asia/Tokyo\n@every 5m b";
+                    #SCRON --contiguous\n 30\t2 * *  1-5 ./bin/a x=$(date +\\%F)  b\rCRON_TZ=Asia/Tokyo\n@every 5m b";
         let (lines, ignored) = parse_cron_table(text, BTreeMap::new(), "UTC").unwrap();
         let [a, b] = &lines[..] else { panic!("{lines:?}") };
         let facts = |it: &CronEntry| {
@@ -183,6 +183,6 @@ mod tests {
         assert_eq!(a.script, b"#!/bin/bash\n./bin/a x=$(date +%F)  b\n");
         let options = [&a.options.job_name, &a.options.chdir, &a.options.ntasks, &b.options.ntasks];
         assert_eq!(options.map(Option::as_deref), [Some("a"), Some("/my home/sub"), Some("4"), None]);
-        assert_eq!((b.vars.len(), ignored), (2, vec!["--nonsense".to_owned()]));
+        assert_eq!((b.vars.len(), ignored), (2, vec!["--contiguous".to_owned()]));
     }
 }
