@@ -6,6 +6,7 @@ mod hosts;
 pub mod restart_files;
 pub mod stall;
 
+use clap::parser::ValueSource;
 use clap::{ArgAction, Parser, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -43,12 +44,7 @@ pub struct DcrunArgs {
     pub ntasks: Option<String>,
 
     /// Cut the subtasks from a grid: PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF or ESRI ASCII; or from a mesh
-    #[arg(
-        long,
-        value_name = "[mask:|weights:]FILE[:VARIABLE[:CONDITION]]",
-        conflicts_with = "subtasks",
-        help_heading = "Work"
-    )]
+    #[arg(long, value_name = "[mask:|weights:]FILE[:VARIABLE[:CONDITION]]", help_heading = "Work")]
     pub domain: Option<PathBuf>,
 
     /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; dynamic: while the job runs; learned: by earlier runs [default: a block for each rank of -n, or auto]
@@ -56,13 +52,12 @@ pub struct DcrunArgs {
         long,
         value_name = "M|auto|WxH|dynamic|learned[:M]",
         allow_negative_numbers = true,
-        requires = "domain",
         help_heading = "Work"
     )]
     pub split: Option<String>,
 
     /// Give each block N cells of its neighbours on every side
-    #[arg(long, value_name = "N", requires = "domain", help_heading = "Work")]
+    #[arg(long, value_name = "N", help_heading = "Work")]
     pub halo: Option<u16>,
 
     /// Let the halo wrap around these axes
@@ -76,7 +71,7 @@ pub struct DcrunArgs {
     pub chain: crate::arrays::ChainOptions,
 
     /// Place ranks by their costs, a number on each line of FILE
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands"], help_heading = "Work")]
+    #[arg(long, value_name = "FILE", help_heading = "Work")]
     pub weights: Option<PathBuf>,
 
     /// Take the subtasks from a list, CSV or JSON lines; - is standard input
@@ -84,26 +79,26 @@ pub struct DcrunArgs {
     pub subtasks: Option<PathBuf>,
 
     /// Columns of the list under other names, such as cells=ncells,name=id
-    #[arg(long, value_name = "OURS=THEIRS,...", requires = "subtasks", help_heading = "Work")]
+    #[arg(long, value_name = "OURS=THEIRS,...", help_heading = "Work")]
     pub columns: Option<String>,
 
     /// Run each line of a file as a shell command; - is standard input
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain"], help_heading = "Work")]
+    #[arg(long, value_name = "FILE", help_heading = "Work")]
     pub commands: Option<PathBuf>,
 
     #[command(flatten)]
     pub map_options: super::map::MapOptions,
 
     /// Give the lines of a file to workers that answer each with a line; - is standard input
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["subtasks", "domain", "commands", "weights", "map", "pty"], help_heading = "Work")]
+    #[arg(long, value_name = "FILE", help_heading = "Work")]
     pub items: Option<PathBuf>,
 
     /// Items and answers are binary frames, not lines
-    #[arg(long, requires = "items", help_heading = "Work")]
+    #[arg(long, help_heading = "Work")]
     pub frames: bool,
 
     /// Write answers as they come, not in the order of the items
-    #[arg(long, requires = "items", help_heading = "Work")]
+    #[arg(long, help_heading = "Work")]
     pub unordered: bool,
 
     /// The program that sends the frames sets the number of ranks, and is told why the job waits
@@ -301,10 +296,7 @@ pub struct DcrunArgs {
     pub unbuffered: bool,
 
     /// Run one rank on a terminal, such as a shell on a node
-    #[arg(long, conflicts_with_all = [
-            "input", "output", "error", "label", "result", "detach", "attach", "resume", "continue",
-            "domain", "subtasks", "commands", "weights", "restarts", "mpi",
-        ], help_heading = "Output")]
+    #[arg(long, help_heading = "Output")]
     pub pty: bool,
 
     /// Take a subtask's standard output as its result
@@ -407,18 +399,11 @@ pub struct DcrunArgs {
     pub signal: Option<String>,
 
     /// Keep the job's files in this new directory
-    #[arg(long, value_name = "DIR", conflicts_with = "resume", help_heading = "Files")]
+    #[arg(long, value_name = "DIR", conflicts_with = "continue", help_heading = "Files")]
     pub spool: Option<PathBuf>,
 
     /// Start a job in this directory, or resume the one that is there
-    #[arg(
-        id = "continue",
-        group = "goes_on",
-        long = "continue",
-        value_name = "DIR",
-        conflicts_with_all = ["resume", "spool", "report", "list", "attach"],
-        help_heading = "Files"
-    )]
+    #[arg(id = "continue", group = "goes_on", long = "continue", value_name = "DIR", help_heading = "Files")]
     pub continue_in: Option<PathBuf>,
 
     /// At SIGUSR1 stop the job, and requeue the enclosing batch job
@@ -466,7 +451,7 @@ pub struct DcrunArgs {
     pub json: Option<Option<PathBuf>>,
 
     /// Show the job on a web page, and print its link
-    #[arg(long, conflicts_with_all = ["detach", "plan", "list", "report", "overlap"], help_heading = "Messages")]
+    #[arg(long, help_heading = "Messages")]
     pub web: bool,
 
     /// Print more messages
@@ -497,6 +482,10 @@ pub struct DcrunArgs {
     #[arg(skip)]
     pub after_dashes: bool,
 
+    /// The options that were typed, by [`option_name`].
+    #[arg(skip)]
+    pub given: Vec<String>,
+
     #[arg(skip)]
     pub mpiexec: super::mpiexec::MpiexecArgs,
 }
@@ -507,12 +496,25 @@ impl DcrunArgs {
     /// # Errors
     /// clap's parse errors, which include requests for help and version.
     /// The caller builds `command` once for both, because that is a noticeable part of a short run.
-    pub fn parse_args(command: clap::Command, args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let mut matches = command.try_get_matches_from(&args)?;
+    pub fn parse_args(mut command: clap::Command, args: Vec<OsString>) -> Result<Self, clap::Error> {
+        let mut matches = command.try_get_matches_from_mut(&args)?;
+        let is_typed =
+            |arg: &&clap::Arg| matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine);
+        let given = command.get_arguments().filter(is_typed).map(option_name).collect();
         let mut cli = <Self as clap::FromArgMatches>::from_arg_matches_mut(&mut matches)?;
+        cli.given = given;
         let before_kernel = args.len().checked_sub(cli.kernel.len() + 1).and_then(|at| args.get(at));
         cli.after_dashes = before_kernel.is_some_and(|arg| arg == "--");
         Ok(cli)
+    }
+}
+
+/// The name of an option in messages: its letter, if it has one.
+pub(crate) fn option_name(arg: &clap::Arg) -> String {
+    match (arg.get_short(), arg.get_long()) {
+        (Some(letter), _) => format!("-{letter}"),
+        (None, Some(name)) => format!("--{name}"),
+        (None, None) => "PROGRAM".to_owned(),
     }
 }
 

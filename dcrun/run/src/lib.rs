@@ -115,6 +115,7 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
             rerun::leave_enclosing_job(at);
         }
     }
+    request::option_table::check_command_line(&cli).map_err(RequestError::from)?;
     if cli.overlap.is_some() {
         return Ok(overlap(cli, &signals));
     }
@@ -213,13 +214,7 @@ fn run_task(
             if let Some(target) =
                 backend::cluster::find_scheduler_for_job(&job, sched, &session.run_options, at)?
             {
-                return backend::cluster::submit(
-                    open_event_stream(session)?,
-                    target,
-                    &job,
-                    spool.as_deref(),
-                    step,
-                );
+                return backend::cluster::submit(session, target, &job, spool.as_deref(), step);
             }
             request::adapt_to_single_machine(&mut job, &history::local_host_name())?;
             let mut session = prepare_local_session(session, machine)?;
@@ -231,7 +226,7 @@ fn run_task(
                 Some(resumed) => resumed,
                 None => prepare::new(uuid, &job, spool.as_deref(), &session.run_options, at, machine)?,
             };
-            backend::local::run_local_job(session, ready)
+            backend::local::run_local_job(open_event_stream(session)?, ready)
         }
         DcrunTask::ResumeLatest { force, merges, detach } => {
             let found = signals::with_signals_unblocked(|| named_task::latest_job_to_resume(sched, at))?;
@@ -241,7 +236,7 @@ fn run_task(
                     return Err(RequestError::ResumeOnHosts { id }.into());
                 }
                 Some(id) => DcrunTask::ResumeJob { id, force, merges, detach },
-                None if detach => return Err(RequestError::FixedAtStart { option: "--detach" }.into()),
+                None if detach => return Err(RequestError::DetachedDirectory.into()),
                 None => DcrunTask::Resume {
                     spool: past.spool,
                     force,
@@ -265,7 +260,7 @@ fn run_task(
             };
             if let Some(target) = find(sched, at)? {
                 return backend::cluster::resume_directory(
-                    open_event_stream(session)?,
+                    session,
                     target,
                     &spool,
                     changes,
@@ -274,14 +269,16 @@ fn run_task(
             }
             let mut session = prepare_local_session(session, machine)?;
             match prepare::resume(&spool, changes, &mut session.run_options, at, machine)? {
-                ResumeOutcome::Ready(ready) => backend::local::run_local_job(session, ready),
+                ResumeOutcome::Ready(ready) => {
+                    backend::local::run_local_job(open_event_stream(session)?, ready)
+                }
                 ResumeOutcome::Succeeded { name } => Ok(print_already_succeeded(&name, &session.run_options)),
             }
         }
         DcrunTask::ResumeJob { id, force, merges, detach } => {
             let (target, changes) =
                 (require_scheduler("--resume JOB")?, ResumeOverrides { force, merges: &merges, files: &[] });
-            backend::cluster::resume_job(open_event_stream(session)?, target, id, changes, detach)
+            backend::cluster::resume_job(session, target, id, changes, detach)
         }
         DcrunTask::ResumeNamed { word, force, merges, detach } => {
             let found =
@@ -300,7 +297,7 @@ fn run_task(
         DcrunTask::Attach(word) => {
             let target = require_scheduler("--attach")?;
             let which = signals::with_signals_unblocked(|| named_task::job_to_attach(&word, &target))?;
-            backend::cluster::attach_to_job(open_event_stream(session)?, target, which)
+            backend::cluster::attach_to_job(session, target, which)
         }
         DcrunTask::Plan { .. } | DcrunTask::Report { .. } | DcrunTask::List | DcrunTask::MpiList { .. } => {
             Ok(exit::OK)
@@ -352,7 +349,6 @@ fn prepare_local_session<'a>(
     machine: &LocalMachine,
 ) -> Result<DcrunSession<'a>, JobSetupError> {
     machine.require_real_machine()?;
-    let session = open_event_stream(session)?;
     dc_host::sweep::become_subreaper().map_err(JobSetupError::system("become the parent of orphans"))?;
     Ok(session)
 }
@@ -374,10 +370,10 @@ fn print_usage_error(error: &clap::Error, args: &[OsString]) -> u8 {
     }
 }
 
-/// Opens the `--json` event stream.
+/// Opens the `--json` event stream. That empties its file, so the job's files must have been checked.
 fn open_event_stream(session: DcrunSession<'_>) -> Result<DcrunSession<'_>, JobSetupError> {
     let events = match &session.run_options.json {
-        None => EventSink::None,
+        None => return Ok(session),
         Some(None) => EventSink::Stderr,
         Some(Some(file)) => {
             let path = session.at.cwd.join(file);

@@ -36,9 +36,6 @@ pub fn expand_pty_option(mut cli: DcrunArgs) -> Result<DcrunArgs, RequestError> 
     if [&cli.ntasks, &cli.nodes].into_iter().flatten().any(|count| count != "1") {
         return Err(RequestError::Pty("runs one rank: ask for its cores with -c"));
     }
-    if cli.stall.seconds().is_some() {
-        return Err(RequestError::Pty("cannot go with --stall: a session at a terminal may be idle"));
-    }
     wrap_in_pty(&mut cli.kernel, "")?;
     cli.job_name.get_or_insert_with(|| "interactive".to_owned());
     (cli.ntasks, cli.restarts) = (Some("1".to_owned()), Some("0".to_owned()));

@@ -27,6 +27,7 @@ use dc_client::{
 };
 use dc_config::UserDirs;
 use dc_model::exit::{DC_ERROR, OUT_OF_MEMORY, TIME_LIMIT};
+use dcrun_run::prepare::{CommandFiles, check_overwrites};
 use options::BatchOptions;
 use request::BatchRequest;
 use script::BatchScript;
@@ -90,7 +91,8 @@ pub(crate) fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u
         let list = ignored.join(", ");
         printer.print_error(&format!("{}: ignored, dc has no such options: {list}", script.name))?;
     }
-    for warning in sbatch_compat::ignored_directive_warnings(&script.text) {
+    let checked = sbatch_compat::check_directives(&script.text, !header.is_empty());
+    if let Some(warning) = checked.map_err(|why| CliError::message(format!("{}: {why}", script.name)))? {
         printer.print_error(&format!("{}: {warning}", script.name))?;
     }
     // The last of repeated options wins, so the script's options go before the command line's.
@@ -173,6 +175,7 @@ pub fn submit_script(
         (&nodes, connection.version()),
         from,
     )?;
+    check_overwrites(&request.record, files_of_script(cli, script))?;
     request.resource_request.tmp_bytes = tmp_bytes;
     let mut warnings = Vec::from_iter(request::save_by_warning(options));
     warnings.extend(tmp_disk::warning(options, tmp_bytes));
@@ -220,6 +223,18 @@ pub fn submit_script(
     }
     warnings.extend(accepted.warning);
     Ok(BatchSubmitResult { id: Some(accepted.id), summary: String::new(), warnings, target })
+}
+
+fn files_of_script(cli: &DcbatchCli, script: &BatchScript) -> CommandFiles {
+    let mut files = CommandFiles::default();
+    if !script.is_wrapped {
+        let path = if script.path.is_empty() { "/dev/stdin" } else { &script.path };
+        files.reads.push(("the job's script", path.into()));
+    }
+    if let Some(file) = cli.options.array.as_deref().and_then(array::task_file) {
+        files.reads.push(("the file of the array's tasks", file.to_owned()));
+    }
+    files
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Support for scripts written for sbatch: `--export`, and warnings about ignored directives.
+//! Support for scripts written for sbatch: `--export`, and directives that would be ignored.
 
 use std::ffi::OsString;
 
@@ -45,22 +45,28 @@ fn is_variable_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Returns warnings about a script's directives that dc ignores: `#PBS` lines, and directives below the first command.
-pub(crate) fn ignored_directive_warnings(text: &[u8]) -> Vec<String> {
+/// Refuses a script with options that would be lost: on a line below the first command, or on `#PBS` lines alone. Returns
+/// a warning for `#PBS` lines beside lines that count. The error is a one-line message.
+pub(crate) fn check_directives(text: &[u8], has_options: bool) -> Result<Option<&'static str>, String> {
     let text = String::from_utf8_lossy(text);
-    let mut warnings = Vec::new();
-    let has_mark =
-        |line: &str, marks: &[&str]| line.split_whitespace().next().is_some_and(|word| marks.contains(&word));
+    let has_mark = |line: &str, marks: &[&str]| {
+        let mut words = line.split_whitespace();
+        words.next().is_some_and(|word| marks.contains(&word))
+            && words.next().is_some_and(|word| word.starts_with('-'))
+    };
     // Stop at a here-document: it may contain another script.
-    let lines = (1..).zip(text.lines()).take_while(|(_, line)| !line.contains("<<"));
-    let mut body = lines.skip_while(|(_, line)| line.starts_with('#') || line.trim().is_empty());
+    let lines = Vec::from_iter((1..).zip(text.lines()).take_while(|(_, line)| !line.contains("<<")));
+    let mut body = lines.iter().skip_while(|(_, line)| line.starts_with('#') || line.trim().is_empty());
     if let Some((number, _)) = body.find(|(_, line)| has_mark(line, &["#DC", "#SBATCH"])) {
-        warnings.push(format!(
-            "line {number} is ignored: options must come before the first command or indented line"
+        return Err(format!(
+            "line {number} has options below the first command or indented line: move it up, or begin it with ##"
         ));
     }
-    if text.lines().any(|line| has_mark(line, &["#PBS"])) {
-        warnings.push("its #PBS lines are ignored: write options on #DC lines".to_owned());
+    match lines.iter().any(|(_, line)| has_mark(line, &["#PBS", "#BSUB"])) {
+        true if has_options => Ok(Some("its #PBS or #BSUB lines are ignored")),
+        true => {
+            Err("#PBS and #BSUB lines are not read: write #DC lines, or use sbatch --ignore-pbs".to_owned())
+        }
+        false => Ok(None),
     }
-    warnings
 }

@@ -2,8 +2,6 @@
 
 use super::super::{CliError, SchedulerArgs, filter};
 use super::{ExecTargetHost, ExecTargetJob, find};
-use clap::CommandFactory;
-use clap::parser::ValueSource;
 use dc_client::InterruptSource;
 use dc_model::cluster::data::RUN_REQUEST_BYTES_MAX;
 use dc_model::cluster::{DataReply, DataRequest};
@@ -13,8 +11,7 @@ use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::pipe::{PipeReadEnd, PipeWriteEnd};
 use dcrun_run::cli::DcrunArgs;
 use dcrun_run::signals::SignalReceiver;
-use dcrun_run::{error, messages, signals};
-use dcrun_run::{launcher_options, pty};
+use dcrun_run::{error, messages, pty, signals};
 use nix::errno::Errno;
 use nix::poll::PollFlags;
 use nix::sys::signal::Signal;
@@ -22,9 +19,6 @@ use nix::unistd::{getpgrp, read, tcgetpgrp};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
-
-/// The dcrun options that may be combined with `--overlap`, by their field names.
-const OVERLAP_ALLOWED_OPTIONS: [&str; 6] = ["overlap", "kernel", "nodelist", "pty", "sched", "quiet"];
 
 /// Runs `dcrun --overlap` and returns dcrun's exit status.
 pub fn run(cli: DcrunArgs, signals: &SignalReceiver) -> u8 {
@@ -35,21 +29,7 @@ pub fn run(cli: DcrunArgs, signals: &SignalReceiver) -> u8 {
     })
 }
 
-fn check_overlap_options() -> Result<(), CliError> {
-    let command = DcrunArgs::command();
-    let given = command
-        .clone()
-        .try_get_matches_from(launcher_options::translate_options(std::env::args_os().collect())?)?;
-    let other = command.get_arguments().find(|option| {
-        let id = option.get_id().as_str();
-        !OVERLAP_ALLOWED_OPTIONS.contains(&id) && given.value_source(id) == Some(ValueSource::CommandLine)
-    });
-    let Some(name) = other.and_then(clap::Arg::get_long) else { return Ok(()) };
-    Err(CliError::message(format!("--{name} does not go with --overlap, which takes -w, --pty and --sched")))
-}
-
 fn try_run_overlap(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliError> {
-    check_overlap_options()?;
     if cli.kernel.is_empty() {
         return Err(CliError::message(
             "--overlap needs a command after the job, as in: dcrun --overlap 12 ps x",

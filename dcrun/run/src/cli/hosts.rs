@@ -11,7 +11,7 @@ pub struct HostOptions {
         long,
         alias = "machinefile",
         value_name = "FILE",
-        conflicts_with_all = ["sched", "local", "detach", "attach", "plan", "report", "list"],
+        conflicts_with_all = ["sched", "local"],
         help_heading = "Cluster"
     )]
     pub(crate) hostfile: Option<PathBuf>,

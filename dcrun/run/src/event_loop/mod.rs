@@ -8,6 +8,7 @@ mod merging;
 mod partial;
 mod requeue;
 mod shutdown;
+mod unmerged_results;
 
 pub(crate) use backend::{
     Backend, LoopAction, MergeVerdict, OutputDrainState, ResultLocation, RunEnd, RunExitSummary,
@@ -30,8 +31,8 @@ use crate::messages;
 use crate::signals::SignalReceiver;
 use dc_client::replica::JobReplica;
 use dc_domain::file::DomainFile;
-use dc_model::exit;
 use dc_model::wire::StarterHello;
+use dc_model::{StopReason, exit};
 use dc_sys::mailbox::MAILBOX_RECHECK_INTERVAL;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::AsFd;
@@ -86,15 +87,6 @@ pub(crate) fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOp
         return;
     }
     prepared.warnings.iter().for_each(|text| messages::print_message(text));
-    if record.options.streams.result_stdout
-        && record.options.merges.is_empty()
-        && !run_options.keep
-        && crate::map::resume::output_address(record).is_none()
-    {
-        messages::print_message(
-            "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
-        );
-    }
     if let Some(plan) =
         prediction.plan.as_ref().filter(|_| prepared.has_costs && !show::failure::is_plain_job(record))
     {
@@ -214,12 +206,20 @@ pub(crate) fn run_job_to_end<B: Backend>(
         rerun_command,
         is_resumable,
     };
-    let finish = run.run_until_finished();
+    let mut finish = run.run_until_finished();
+    if run.backend.reporter().counters.has_lone_mpi_ranks && matches!(finish, RunEnd::Job(exit::OK)) {
+        finish = RunEnd::Job(exit::DC_ERROR);
+    }
+    let kept_results =
+        if matches!(finish, RunEnd::Job(exit::OK)) { run.keep_unmerged_results() } else { None };
     let notify = notify.filter(|_| matches!(finish, RunEnd::Job(_)));
     let reporter = run.backend.reporter();
     let requeues = reporter.is_requeue_due;
     let of_job = reporter.job.end_state();
-    let status = run.shut_down(finish);
+    let mut status = run.shut_down(finish);
+    if let Some(results) = kept_results {
+        status = results.announce(status);
+    }
     if requeues && status != exit::OK && requeue::should_requeue(&spool, at) {
         requeue::requeue_script(at);
     } else if let Some(notify) = notify {
@@ -240,6 +240,10 @@ impl<B: Backend> RunLoop<B> {
                     self.backend.reporter().detach_status = Some(status);
                 }
                 None => {}
+            }
+            let reporter = self.backend.reporter();
+            if reporter.counters.has_lone_mpi_ranks && reporter.stop_reason.is_none() {
+                self.backend.stop(StopReason::Error);
             }
             self.first_result.update(&mut self.backend, self.domain.as_ref());
             items::update_item_pump(&mut self.backend);

@@ -15,7 +15,6 @@ use super::cli::DcrunArgs;
 use super::launcher_options::LauncherOptionError;
 use super::prepare::{LocalMachine, ProcessEnv};
 use crate::error::DcrunError;
-use crate::messages;
 use map_by::{MapBy, MapUnit};
 use options::JobWideOptions;
 use programs::Program;
@@ -32,6 +31,8 @@ const TIMEOUT_GRACE: Duration = Duration::from_secs(2);
 /// What dcmpiexec's command line says, and dcrun's cannot.
 #[derive(Default, Debug)]
 pub struct MpiexecArgs {
+    /// Whether the command is dcmpiexec.
+    pub(crate) is_used: bool,
     pub(crate) rank_map: Option<RankMap>,
     /// The variables of each program's own, as `NAME=value`.
     pub(crate) program_variables: Vec<Vec<Vec<u8>>>,
@@ -54,6 +55,7 @@ pub(crate) fn parse_mpiexec_args(
     machine: &mut LocalMachine,
 ) -> Result<DcrunArgs, DcrunError> {
     let (mut cli, mut job, mut programs) = programs::parse_programs(args)?;
+    cli.mpiexec.is_used = true;
     cli.local |= job.is_forked;
     set_time_limit(&mut cli, &job, at)?;
     read_nodes_option(&mut cli, &mut job, &programs)?;
@@ -64,11 +66,6 @@ pub(crate) fn parse_mpiexec_args(
     programs::set_kernel_and_counts(&mut cli, &job, &programs, at)?;
     cli.mpi.get_or_insert_with(|| "native".to_owned());
     cli.mpiexec.rank_map = build_rank_map(&mut cli, &job, &programs, at, machine)?;
-    if cli.keep_going && cli.mpi.as_deref() != Some("none") {
-        messages::print_message(
-            "-disable-auto-cleanup and --keep-going need --mpi=none: a rank that fails ends an MPI job",
-        );
-    }
     cli.restarts.get_or_insert_with(|| "0".to_owned());
     cli.oversubscribe = true;
     cli.quiet = !cli.verbose && !job.reports_bindings;

@@ -90,6 +90,9 @@ pub(crate) fn prepare_new_cluster_job(
         ExecutionSite::Cluster(&offer),
     )?;
     let streams = &mut draft.record.options.streams;
+    if job.nodes.detach {
+        stdin::check_no_input_is_dropped(streams)?;
+    }
     *streams = adapt_streams_for_detach(std::mem::take(streams), job.nodes.detach);
     draft.prepare_to_run(at)?;
     let record = &mut draft.record;

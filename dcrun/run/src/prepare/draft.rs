@@ -1,16 +1,17 @@
 //! Builds a new job from the request and its files. Shared by local runs, cluster runs and plans.
 
 use super::files::directories::default_job_directory;
-use super::files::{broadcast, merge_target, stdin};
+use super::files::{broadcast, merge_target, row_files, stdin};
 use super::kernel::program;
 use super::resources::machine::LocalMachine;
 use super::work::{BuiltSubtasks, build_subtasks};
 use super::{
-    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs,
-    container, kernel, learned, mpi,
+    ClusterOffer, CommandFiles, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
+    build_run_inputs, check_overwrites, container, kernel, learned, mpi,
 };
 use crate::history;
 use crate::messages;
+use crate::request::option_table::{WorkKind, check_options};
 use crate::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
 use dc_client::JobBuilder;
 use dc_client::environment::{InheritedEnvironment, strip_outer_rank_variables};
@@ -56,7 +57,7 @@ impl CheckedJobFiles {
     ) -> Result<Self, JobSetupError> {
         let path = find_kernel(job, at)?;
         let cwd = rank_working_directory(job, at)?;
-        let merges = resolve_merge_targets(job, run_options, at, Some(&path), &cwd)?;
+        let merges = resolve_merge_targets(job, run_options, at)?;
         let is_in_image = |name: &OsStr| container::is_in_image(job, name, at);
         let kernel = match job.kernel.first().is_some_and(|name| is_in_image(name)) {
             true => hash::identify_bytes(&path, &[]),
@@ -86,7 +87,8 @@ impl CheckedJobFiles {
         };
         let cwd = rank_working_directory(job, at)?;
         let file = path.as_deref().unwrap_or(Path::new(""));
-        let mut mpi = mpi::decide_command_launch(job, file, at, &cwd).unwrap_or_default();
+        let behind = program::find_wrapped_program(&job.kernel, &cwd);
+        let mut mpi = mpi::decide_job_launch(job, file, behind.as_deref(), at, &cwd).unwrap_or_default();
         mpi.contained.error = None;
         Ok(Self {
             has_kernel: kernel.is_some(),
@@ -94,7 +96,7 @@ impl CheckedJobFiles {
             programs: program::other_programs(job, &cwd)
                 .filter_map(|path| hash::identify_file(&path).ok())
                 .collect(),
-            merges: resolve_merge_targets(job, run_options, at, path.as_deref(), &cwd)?,
+            merges: resolve_merge_targets(job, run_options, at)?,
             mpi,
             cwd,
         })
@@ -137,11 +139,8 @@ impl JobDraft {
         if job.split_options.is_dynamic {
             check_merges_of_dynamic_split(&job.options.merges)?;
         }
-        if job.split_options.is_dynamic && (job.options.mpi.is_some() || !job.other_programs.is_empty()) {
-            let why = "--split dynamic is for ranks that do not wait for each other, and this is an MPI job: use \
-                       --rebalance, or --mpi=none";
-            return Err(JobSetupError::Cost(why.to_owned()));
-        }
+        let kind = if job.options.mpi.is_some() { WorkKind::Mpi } else { WorkKind::NoMpi };
+        check_options(&run_options.given, kind).map_err(|refusal| JobSetupError::Request(refusal.into()))?;
         job.options.node.mpi_time &= job.options.mpi.is_some();
         if let Some(map) = &run_options.rank_map {
             let counted = match &mut site {
@@ -200,8 +199,10 @@ impl JobDraft {
             .subtasks_and_domain(subtasks, domain.as_ref().map(DomainFile::identity))
             .build();
         if matches!(job.work, SubtaskSource::List { .. }) {
-            super::files::row_files::name_files_by_columns(&mut record)?;
+            row_files::name_files_by_columns(&mut record)?;
         }
+        row_files::check_columns_are_known(&record)?;
+        super::slips::check_command(&job, &record, run_options)?;
         take_output_as_result(&mut record);
         container::mount_job_files(&mut record, &job, at);
         let cores = &mut || match &mut site {
@@ -232,14 +233,7 @@ impl JobDraft {
         record.domain = domain.as_ref().map(|found| {
             super::resume::edited_domain::domain_identity(found, &record.subtasks, &job, run_options)
         });
-        if let Some(file) = &run_options.save_cost {
-            learned::check_save_cost_target(
-                &at.cwd.join(file),
-                &record,
-                list.as_ref().map(|it| &*it.path),
-                at,
-            )?;
-        }
+        check_files_of_run(&record, CommandFiles::of_new_job(&job, run_options, &at.cwd), run_options, at)?;
         Ok(Self {
             job,
             record,
@@ -257,6 +251,7 @@ impl JobDraft {
     /// Does what a plan does not: makes the directory of `--save-state`, and prepares to save the job's command. In a rerun,
     /// this takes the rows that are kept out of the job.
     pub(crate) fn prepare_to_run(&mut self, at: &ProcessEnv) -> Result<(), JobSetupError> {
+        mpi::check_subtasks_are_run(&self.job, &self.record, at)?;
         if let SubtaskSource::Pieces(map) = &self.job.work {
             map.check_output_is_free()?;
         }
@@ -310,8 +305,6 @@ impl JobDraft {
         let Self { job, record, domain, environment, mpi, recording, .. } = self;
         let mut warnings = Vec::from_iter(mpi.warning);
         warnings.extend(openmp_mismatch_warning(&environment, &job));
-        warnings.extend(super::slips::warnings(&job, &record));
-        warnings.extend(super::files::row_files::unknown_column_warning(&record));
         warnings.extend(crate::cli::stall::hidden_hang_warning(&record.options));
         PreparedJob {
             inputs: build_run_inputs(&record, run_options, mpi.launcher.as_ref(), stdin),
@@ -333,6 +326,23 @@ impl JobDraft {
             stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
         ))
     }
+}
+
+/// Checks that a new or resumed job replaces none of its own files, and can write those that are named for this run.
+pub(super) fn check_files_of_run(
+    record: &JobRecord,
+    files: CommandFiles,
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<(), JobSetupError> {
+    check_overwrites(record, files)?;
+    if let Some(Some(file)) = &run_options.json {
+        merge_target::check_event_file(&at.cwd.join(file))?;
+    }
+    if let Some(file) = &run_options.save_cost {
+        learned::check_save_cost_target(&at.cwd.join(file), record, at)?;
+    }
+    Ok(())
 }
 
 pub(super) fn generate_job_uuid() -> Result<JobUuid, JobSetupError> {
@@ -399,12 +409,9 @@ fn resolve_merge_targets(
     job: &NewJobRequest,
     run_options: &RunOptions,
     at: &ProcessEnv,
-    kernel: Option<&Path>,
-    ranks_at: &Path,
 ) -> Result<Vec<MergeTarget>, JobSetupError> {
-    let used = merge_target::files_of_new_job(job, run_options, kernel, &at.cwd, ranks_at);
-    super::files::items::check_item_files(&job.options, used.clone())?;
-    merge_target::resolve_and_check_targets(&job.options.merges, run_options.fill.as_ref(), &at.cwd, &used)
+    super::files::items::check_item_files(&job.options)?;
+    merge_target::resolve_and_check_targets(&job.options.merges, run_options.fill.as_ref(), &at.cwd)
 }
 
 fn rank_environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnvironment {

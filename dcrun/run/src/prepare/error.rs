@@ -28,6 +28,16 @@ pub enum JobSetupError {
     FixedRanks(super::resume::other_ranks::FixedRanks),
     #[error(transparent)]
     Rerun(#[from] Box<crate::rerun::RerunError>),
+    #[error(transparent)]
+    Overwrite(#[from] super::files::overwrites::OverwriteError),
+    #[error("{0}; -- before the program runs the command as it stands")]
+    Slip(#[from] super::slips::CommandSlip),
+    #[error("{{{}}} is no column of a table (--subtasks), so it cannot name an output file", escaped(.0))]
+    NoColumn(String),
+    #[error(
+        "a detached job cannot read dcrun's standard input: give -i FILE, or </dev/null if it needs none"
+    )]
+    DetachedInput,
     #[error("row {row}: {source}; name the file by another column")]
     RowFileName { row: String, source: dc_model::syntax::pattern::UnsafePatternValue },
     /// An option given with a resume does not fit the existing job.

@@ -22,6 +22,7 @@ pub(crate) mod work;
 pub(crate) use draft::find_kernel;
 pub(crate) use error::JobSetupError;
 pub(crate) use files::directories::{cache_directory, default_job_directory, state_directory};
+pub use files::overwrites::{CommandFiles, check_overwrites};
 pub(crate) use files::stdin::is_stdin_missed;
 pub(crate) use mpi::gather::GatherProgram;
 pub(crate) use mpi::{find_mpmd_programs, parse_mpi_timeout};

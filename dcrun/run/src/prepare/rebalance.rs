@@ -11,9 +11,7 @@ pub(super) const BLOCKS_PER_RANK: u32 = 16;
 /// Stores which subtasks are neighbours, after checking that they can move between ranks.
 pub(super) fn prepare_rebalancing(record: &mut JobRecord, job: &NewJobRequest) -> Result<(), JobSetupError> {
     let (options, subtasks) = (&record.options, || record.subtasks.iter().filter(|it| it.cells > 0));
-    let why = if options.mpi.is_none() {
-        "is for MPI jobs; ranks that do not wait for each other are balanced by --split dynamic"
-    } else if !job.other_programs.is_empty() {
+    let why = if !job.other_programs.is_empty() {
         "is for a job of one program"
     } else if options.streams.result_stdout {
         "gives a rank several subtasks, and each needs its own result: commit them with dc_result, not by --result stdout"

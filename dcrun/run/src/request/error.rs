@@ -8,6 +8,8 @@ use thiserror::Error;
 /// Why dcrun rejects a command line. The exit status is always 125.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RequestError {
+    #[error(transparent)]
+    Option(#[from] super::option_table::OptionRefusal),
     #[error("{0}")]
     Resources(dc_model::syntax::OptionError),
     #[error("{0}")]
@@ -110,10 +112,12 @@ pub enum RequestError {
     PartialWithoutMerge,
     #[error("{0}")]
     Scheduling(dc_model::syntax::OptionError),
-    #[error("--continue needs dcrun to keep running: leave out --detach")]
-    ContinueDetached,
-    #[error("--subtasks - reads the list from standard input, which -i cannot give to ranks as well")]
+    #[error("the list is read from standard input, which -i cannot give to ranks as well")]
     InputIsList,
+    #[error(
+        "--result stdout without --merge would discard the output: say what to merge into, or give --keep"
+    )]
+    ResultWithoutMerge,
     /// Two merges into one file.
     #[error("--merge is given twice with the file {}: give each its own", dc_sys::files::escaped(file))]
     MergeTwice { file: std::path::PathBuf },
@@ -146,23 +150,12 @@ pub enum RequestError {
     /// `--result stdout`, which yields bytes, together with a grid merge, which needs numbers.
     #[error("--result stdout gives bytes, and --merge grid: needs numbers; give --merge concat:FILE")]
     ResultWithGridMerge,
-    /// An option that cannot be changed at a resume.
-    #[error(
-        "{option} cannot be given with --resume: the job goes on as it was started; --rerun takes another -t, --mem, -c or -n"
-    )]
-    FixedAtStart { option: &'static str },
+    #[error("a job with a directory of its own needs dcrun to keep running: leave out --detach")]
+    DetachedDirectory,
     #[error(
         "the latest job here, {id}, has its files on a cluster's nodes: --resume with --hostfile needs a directory"
     )]
     ResumeOnHosts { id: u64 },
-    #[error("--resume takes no program: the job goes on with the one it was started with")]
-    KernelWithResume,
-    /// `--plan` together with `--resume`.
-    #[error("--plan and --resume exclude each other; dcspool ls shows where a job stands")]
-    PlanWithResume,
-    /// An option that has no effect on a plan.
-    #[error("{option} has no meaning with --plan, which runs nothing")]
-    MeaninglessWithPlan { option: &'static str },
     #[error("--json and --plan=FORMAT exclude each other: --plan --json is the plan as JSON")]
     JsonWithFormat,
     /// `--restart-on` with an unknown word.
@@ -211,10 +204,6 @@ pub enum RequestError {
     Hosts { option: &'static str, given: String, why: String },
     #[error("-x {}: -x leaves nodes out, as in srun; ranks get the whole environment, set the variable before dcrun", given.escape_debug())]
     ExportForExclude { given: String },
-    #[error(
-        "{option} has no meaning with --attach: the job goes on as it was submitted; give --json, -l, -q or -v only"
-    )]
-    MeaninglessWithAttach { option: &'static str },
     /// An option that needs a scheduler, where there is none.
     #[error(
         "{option} needs a scheduler, and none is named: dcctl personal start makes a queue on this machine; for a cluster set DC_SCHED or give --sched"
@@ -244,12 +233,6 @@ pub enum RequestError {
     Columns { given: String },
     #[error("{option} does not work with --items: {why}")]
     NotWithItems { option: &'static str, why: &'static str },
-    /// A kernel together with `--commands`.
-    #[error("--commands takes no program: each line of the list is a command of its own")]
-    KernelWithCommands,
-    /// An option that has no effect on a report or a list of jobs.
-    #[error("{option} has no meaning with {what}, which runs nothing; give --json, -q or -v only")]
-    MeaninglessWithReport { option: &'static str, what: &'static str },
     /// `DC_GRACE` is not a number.
     #[error("DC_GRACE={}: not a number of seconds from 0 to {}", given.escape_debug(), super::GRACE_S_MAX)]
     Grace { given: String },

@@ -16,27 +16,6 @@ pub(super) fn parse_items_options(
     run_options: &RunOptions,
 ) -> Result<Option<ItemOptions>, RequestError> {
     let Some(input) = cli.items.take() else { return Ok(None) };
-    let refused = [
-        (
-            "-o",
-            cli.output.is_some(),
-            "redirect dcrun's output or give --merge concat:FILE; -e takes the workers' errors",
-        ),
-        ("-i", cli.input.is_some(), "a worker's standard input is its items"),
-        ("--result", cli.result.is_some(), "a worker's standard output is its answers"),
-        ("--partial", cli.partial, "the answers so far are on standard output unless --merge is given"),
-        (
-            "--detach",
-            cli.detach,
-            "dcrun itself reads the items and writes the answers; run it in a batch script",
-        ),
-        ("--subtask-time", cli.subtask_time.is_some(), "a worker runs as long as the job; give -t"),
-        ("--stall", cli.stall.seconds().is_some(), "a worker is silent while it waits for items"),
-        ("--mpi", cli.mpi.as_ref().is_some_and(|how| how != "none"), "workers are no MPI job"),
-    ];
-    if let Some((option, _, why)) = refused.into_iter().find(|(_, is_given, _)| *is_given) {
-        return Err(RequestError::NotWithItems { option, why });
-    }
     cli.mpi = Some("none".to_owned());
     let deaths_max = match cli.restarts.take() {
         Some(given) => super::job::parse_restart_count(Some(&given))? + 1,

@@ -100,9 +100,6 @@ pub(super) fn parse_new_job_task(
     run_options: &RunOptions,
 ) -> Result<DcrunTask, RequestError> {
     if cli.commands.is_some() {
-        if !cli.kernel.is_empty() {
-            return Err(RequestError::KernelWithCommands);
-        }
         cli.kernel = SHELL_PREFIX.map(OsString::from).to_vec();
     }
     let pieces = crate::map::expand_map_options(&mut cli)?;
@@ -145,6 +142,10 @@ pub(super) fn parse_new_job_task(
     check_merges(&merges, matches!(work, SubtaskSource::Domain { .. }), cli.fill.is_some())?;
     if cli.partial && merges.is_empty() {
         return Err(RequestError::PartialWithoutMerge);
+    }
+    let is_unmerged = streams.result_stdout && merges.is_empty() && !matches!(work, SubtaskSource::Pieces(_));
+    if is_unmerged && !cli.keep && cli.plan.is_none() {
+        return Err(RequestError::ResultWithoutMerge);
     }
     if let Some(name) = cli.job_name.as_ref().filter(|name| !dc_lists::is_valid_name(name.as_bytes())) {
         return Err(RequestError::Name { given: name.clone() });
@@ -222,10 +223,7 @@ pub(super) fn parse_new_job_task(
     if format.is_some() && run_options.json.is_some() {
         return Err(RequestError::JsonWithFormat);
     }
-    match [("--spool", cli.spool.is_some()), ("--keep", cli.keep)].into_iter().find(|(_, given)| *given) {
-        Some((option, _)) => Err(RequestError::MeaninglessWithPlan { option }),
-        None => Ok(DcrunTask::Plan { job, format }),
-    }
+    Ok(DcrunTask::Plan { job, format })
 }
 
 /// In a batch script or under salloc, a job inherits the container of that. Elsewhere in a container it is inside

@@ -1,6 +1,5 @@
 //! Validates the command line into a request, without looking at files or the machine.
 
-mod conflicts;
 mod cost;
 mod error;
 mod failure;
@@ -9,6 +8,7 @@ mod job;
 mod merge;
 mod mpmd;
 mod nodes;
+pub(crate) mod option_table;
 mod own_streams;
 mod placement;
 mod run_options;
@@ -31,7 +31,6 @@ pub use run_options::{DEFAULT_GRACE, RunOptions, Verbosity, parse_grace, parse_r
 pub(crate) use work::{DomainSplit, SubtaskSource};
 
 use super::cli::{DcrunArgs, PlanFormat};
-use conflicts::{check_report_options, check_resume_options};
 use dc_model::job::MergeTarget;
 use job::parse_new_job_task;
 use std::ffi::{OsStr, OsString};
@@ -131,40 +130,24 @@ impl DcrunRequest {
             }
             cli.spool = Some(dir);
         }
-        let absent = cli
-            .resume
-            .iter()
-            .flatten()
-            .find(|given| !has_job_record(given) && cli.report.is_none() && !cli.list);
+        let absent = cli.resume.iter().flatten().find(|given| !has_job_record(given));
         // The scheduler of a host file is new, and knows no job by its number.
-        let may_be_number = cli.attach.is_none() && cli.hosts.hostfile.is_none();
+        let may_be_number = cli.hosts.hostfile.is_none();
         if let Some(word) = absent.filter(|_| may_be_number).cloned() {
-            let detach = std::mem::take(&mut cli.detach);
-            check_resume_options(&cli)?;
-            let task =
-                DcrunTask::ResumeNamed { word, force: cli.force, merges: parse_merge_targets(&cli)?, detach };
+            let merges = parse_merge_targets(&cli)?;
+            let task = DcrunTask::ResumeNamed { word, force: cli.force, merges, detach: cli.detach };
             return Ok(Self { run_options, sched, task });
         }
         let task = match (&cli.report, &cli.resume) {
-            _ if cli.attach.is_some() => {
-                conflicts::check_attach_options(&cli)?;
-                DcrunTask::Attach(cli.attach.clone().unwrap_or_default())
-            }
-            (Some(spool), _) => {
-                check_report_options(&cli, "--report")?;
-                DcrunTask::Report { spool: spool.clone() }
-            }
-            _ if cli.list => {
-                check_report_options(&cli, "--list")?;
-                DcrunTask::List
-            }
+            _ if cli.attach.is_some() => DcrunTask::Attach(cli.attach.clone().unwrap_or_default()),
+            (Some(spool), _) => DcrunTask::Report { spool: spool.clone() },
+            _ if cli.list => DcrunTask::List,
             (None, Some(None)) => {
-                let detach = std::mem::take(&mut cli.detach);
-                check_resume_options(&cli)?;
-                DcrunTask::ResumeLatest { force: cli.force, merges: parse_merge_targets(&cli)?, detach }
+                let merges = parse_merge_targets(&cli)?;
+                DcrunTask::ResumeLatest { force: cli.force, merges, detach: cli.detach }
             }
+            (None, Some(Some(_))) if cli.detach => return Err(RequestError::DetachedDirectory),
             (None, Some(Some(spool))) => {
-                check_resume_options(&cli)?;
                 let (spool, force, merges) = (spool.clone(), cli.force, parse_merge_targets(&cli)?);
                 DcrunTask::Resume { spool, force, merges, nodes: ClusterOptions::default(), typed: None }
             }

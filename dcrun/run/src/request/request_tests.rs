@@ -2,7 +2,7 @@
 
 use super::run_options::parse_grace;
 use super::*;
-use clap::Parser;
+use clap::CommandFactory;
 use dc_domain::{CellInterpretation, DomainSelection};
 use dc_model::job::MergeKind;
 use dc_model::{CpuBind, RankDistribution};
@@ -10,7 +10,15 @@ use std::time::Duration;
 
 fn check(line: &str) -> Result<DcrunRequest, RequestError> {
     let words = std::iter::once("dcrun").chain(line.split_whitespace());
-    DcrunRequest::from_args(DcrunArgs::try_parse_from(words).unwrap(), None, None)
+    let cli = DcrunArgs::parse_args(DcrunArgs::command(), words.map(OsString::from).collect()).unwrap();
+    option_table::check_command_line(&cli)?;
+    DcrunRequest::from_args(cli, None, None)
+}
+
+#[track_caller]
+fn assert_refused(line: &str, start: &str) {
+    let message = check(line).unwrap_err().to_string();
+    assert!(message.starts_with(start), "{line}: {message}");
 }
 
 fn job(line: &str) -> NewJobRequest {
@@ -98,8 +106,9 @@ fn domain_split_and_merge_options_are_parsed() {
     }
     assert_eq!(check("--partial k"), Err(RequestError::PartialWithoutMerge));
     assert!(job("--partial --merge concat:x k").options.failure.keep_going);
-    assert_eq!(check("--merge concat:x --fill 1 k"), Err(RequestError::FillWithoutGrid));
-    assert!(matches!(check("--fill x k"), Err(RequestError::Fill { .. })));
+    assert_refused("--fill 1 k", "--fill needs --domain");
+    assert_eq!(check("--domain d --merge concat:x --fill 1 k"), Err(RequestError::FillWithoutGrid));
+    assert!(matches!(check("--domain d --fill x k"), Err(RequestError::Fill { .. })));
     for bad in
         ["--merge x k", "--merge add:x k", "--merge concat: k", "--merge concat:d/ k", "--merge exec: k"]
     {
@@ -111,7 +120,7 @@ fn domain_split_and_merge_options_are_parsed() {
 fn a_plan_needs_no_kernel_and_a_run_does() {
     assert_eq!(check("-n 3"), Err(RequestError::NoKernel));
     assert!(job("--plan -n 3").kernel.is_empty());
-    assert_eq!(check("--plan --keep"), Err(RequestError::MeaninglessWithPlan { option: "--keep" }));
+    assert_refused("--plan --keep", "--keep does not work with --plan");
 }
 
 #[test]
@@ -122,10 +131,10 @@ fn resume_rejects_options_fixed_at_start() {
         DcrunTask::ResumeNamed { word: "d".into(), force: true, merges: vec![], detach: false }
     );
     assert_eq!(request.run_options.time_limit, Some(Duration::from_secs(300)));
-    assert_eq!(check("--resume d k"), Err(RequestError::KernelWithResume));
-    assert_eq!(check("--resume d --plan"), Err(RequestError::PlanWithResume));
+    assert_refused("--resume d k", "a program does not work with --resume");
+    assert_refused("--resume d --plan", "--plan does not work with --resume");
     assert_eq!(check("--resume d -n 4").unwrap().run_options.resumed_ranks, Some((None, 4)));
-    assert_eq!(check("--resume d --bind none"), Err(RequestError::FixedAtStart { option: "--bind" }));
+    assert_refused("--resume d --bind none", "--bind does not work with --resume");
 }
 
 #[test]
@@ -133,11 +142,11 @@ fn report_rejects_run_options() {
     assert_eq!(check("--report d --json -v").unwrap().task, DcrunTask::Report { spool: Some("d".into()) });
     assert_eq!(check("--report --json").unwrap().task, DcrunTask::Report { spool: None });
     assert_eq!(check("--list -v").unwrap().task, DcrunTask::List);
-    let meaningless = |option| Err(RequestError::MeaninglessWithReport { option, what: "--report" });
-    assert_eq!(check("--report d k"), meaningless("KERNEL"));
-    assert_eq!(check("--report d --resume d"), meaningless("--resume"));
-    assert_eq!(check("--report d --plan"), meaningless("--plan"));
-    assert_eq!(check("--report d -n 4"), meaningless("-n"));
+    for (other, name) in
+        [("k", "a program"), ("--resume d", "--resume"), ("--plan", "--plan"), ("-n 4", "-n")]
+    {
+        assert_refused(&format!("--report d {other}"), &format!("{name} does not work with --report"));
+    }
 }
 
 #[test]
@@ -166,7 +175,7 @@ fn placement_options_follow_slurm_syntax() {
         "--mem -1: wanted a whole number of megabytes, or one with K, M, G or T"
     );
     for (option, line) in [("-m", "-m block"), ("--mem", "--mem 1G"), ("--mem-per-cpu", "--mem-per-cpu 1G")] {
-        assert_eq!(check(&format!("--resume d {line}")), Err(RequestError::FixedAtStart { option }));
+        assert_refused(&format!("--resume d {line}"), &format!("{option} does not work with --resume"));
     }
 }
 
@@ -206,8 +215,6 @@ fn srun_failure_options_are_parsed() {
         ("-K --keep-going ls", RequestError::KillAndKeepGoing),
         ("--signal USR1 ls", RequestError::SignalWithoutLimit),
         ("--signal USR1@60 -t 1 ls", RequestError::SignalBeforeStart { seconds: 60 }),
-        ("--resume d --restart-on exit", RequestError::FixedAtStart { option: "--restart-on" }),
-        ("--resume d -K=0", RequestError::FixedAtStart { option: "-K" }),
     ] {
         assert_eq!(check(line), Err(wanted), "{line}");
     }

@@ -76,6 +76,12 @@ pub struct RunOptions {
     pub(crate) save_cost: Option<PathBuf>,
     /// dcmpiexec's rules for the number of ranks and their hosts.
     pub(crate) rank_map: Option<crate::mpiexec::RankMap>,
+    pub(crate) is_mpiexec: bool,
+    /// The options that were typed, by their names in the table of options.
+    pub(crate) given: Vec<String>,
+    pub(crate) hostfile: Option<PathBuf>,
+    /// The directory of `--spool` or `--continue`.
+    pub(crate) spool: Option<PathBuf>,
     /// Set if the job is a step of srun.
     pub step: Option<crate::ui::reporter::SrunStepOptions>,
 }
@@ -180,6 +186,10 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         requeues: cli.requeue,
         save_cost: cli.cost.save_cost.clone(),
         rank_map: cli.mpiexec.rank_map.clone(),
+        is_mpiexec: cli.mpiexec.is_used,
+        given: super::option_table::given_options(cli),
+        hostfile: cli.hosts.hostfile.clone(),
+        spool: cli.spool.clone().or(cli.continue_in.clone()),
         step: None,
     })
 }

@@ -6,6 +6,7 @@ use dc_model::job::{MergeTarget, OriginalStdin, OutputTarget, StdinOption, Strea
 use dc_model::syntax::pattern::FilePattern;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 
 /// The value of `-o`, `-e` or `-i` that means no file.
 const NO_FILE_KEYWORD: &[u8] = b"none";
@@ -29,9 +30,10 @@ pub(super) fn parse_stream_options(
         return Err(RequestError::ResultWithGridMerge);
     }
     let stdin = cli.input.as_ref().map(parse_input_option).transpose()?.unwrap_or_default();
-    let is_list = cli.subtasks.as_ref().is_some_and(|file| file.as_os_str() == "-");
+    let is_stdin = |file: &Option<PathBuf>| file.as_ref().is_some_and(|file| file == "-");
+    let is_list = is_stdin(&cli.subtasks) || is_stdin(&cli.commands) || is_stdin(&cli.weights);
     let stdin = match stdin {
-        StdinOption::Default if is_list => StdinOption::Nowhere,
+        StdinOption::Default if is_stdin(&cli.subtasks) => StdinOption::Nowhere,
         StdinOption::Own(_) if is_list => return Err(RequestError::InputIsList),
         stdin => stdin,
     };

@@ -198,7 +198,7 @@ scenarios! {
         => "first; status 1; first; status 0; second; status 0; status 125; 1";
 
     a_ranks_time_counts_once_for_its_subtasks on ALL, r#"
-        run --mpi=native --oversubscribe -n 1 --domain m.pbm --split 8 sleep 0.2; field report done"#
+        run --mpi=native --oversubscribe -n 1 --domain m.pbm --split 8 sh -c 'sleep 0.2 <$DC_SUBTASK_FILE'; field report done"#
         => "status 0; 8";
 
     the_second_run_is_predicted on ALL, r#"
@@ -213,8 +213,15 @@ scenarios! {
         => "status 0; status 1; done 2/2 true; failed 0/1 false";
 
     warnings_come_before_the_run on ALL, r#"
-        OMP_NUM_THREADS=3 run -n 1 --result stdout true; said OMP_NUM_THREADS=3; said 'stdout without --merge'"#
-        => "status 0; 1; 1";
+        OMP_NUM_THREADS=3 run -n 1 true; said OMP_NUM_THREADS=3
+        run -n 1 --result stdout true; said 'stdout without --merge'"#
+        => "status 0; 1; status 125; 1";
+
+    results_without_a_merge_are_kept on ALL, r#"
+        run -n 2 sh -c 'echo answer$((6 * 7)) | dcspool result'
+        kept=$(sed -n 's/.*results are kept in \([^;]*\);.*/\1/p' messages.1)
+        grep -rl answer42 "$kept" | wc -l; rm -r "$kept""#
+        => "status 0; 2";
 
     what_is_there_is_merged on ALL, r#"
         run -n 4 --partial --result stdout --merge concat:all sh -c 'echo $DC_SUBTASK; [ $DC_SUBTASK != 2 ]'

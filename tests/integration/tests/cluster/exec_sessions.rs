@@ -90,7 +90,7 @@ fn overlap_command_has_its_streams_signals_and_status() {
         .dcrun("--overlap job -n 2 true")
         .run()
         .assert_status(125)
-        .assert_stderr(&["--ntasks does not go with"]);
+        .assert_stderr(&["-n does not work with --overlap"]);
     let _ = scratch
         .dcrun("--overlap job -w elsewhere true")
         .run()

@@ -73,7 +73,7 @@ fn a_mistake_in_the_options_is_one_line_with_a_remedy() {
         ("dcctl", "drian n1", "did you mean drain?"),
         ("dcctl", "drain", "also needed: <NODES>...; see dcctl drain --help"),
         ("dcspool", "save --step x", "wanted a whole number"),
-        ("dcrun", "--halo 1 true", "also needed: --domain"),
+        ("dcrun", "--periodic x true", "also needed: --halo"),
     ] {
         let done =
             test_dir.command(program).args(line).run().assert_status(125).assert_stderr_line(&[wanted]);

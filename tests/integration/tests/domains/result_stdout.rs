@@ -56,7 +56,7 @@ fn stdout_of_failed_attempt_is_discarded() {
     test_dir.dcrun("-q -n 2 --result stdout --merge concat:out").shell_kernel(script).run().assert_status(0);
     assert_eq!(merged(&test_dir), "of attempt 2\nof attempt 2\n");
     let done = test_dir
-        .dcrun("-n 1 --result stdout --spool job")
+        .dcrun("-n 1 --result stdout --keep --spool job")
         .shell_kernel("echo x; exit 3")
         .run()
         .assert_status(3);
@@ -115,7 +115,11 @@ fn stdout_result_survives_repeated_dcrun_kills() {
 fn result_stdout_rejects_kernel_that_commits_a_result() {
     let test_dir = TestDir::new();
     let script = "echo x; echo y | dcspool result";
-    let done = test_dir.dcrun("-n 1 --result stdout").shell_kernel(script).run().assert_status(125);
+    let done = test_dir
+        .dcrun("-n 1 --result stdout --merge concat:out")
+        .shell_kernel(script)
+        .run()
+        .assert_status(125);
     let done = done.assert_stderr_line(&["subtask 0 has committed a result", "--result stdout"]);
     done.assert_stderr_line(&["subtask 0", "not started again"]);
 }
@@ -178,7 +182,7 @@ fn full_disk_fails_stdout_result_cleanly() {
         return;
     }
     let script = r#"mount -t tmpfs -o size=2m none disk || exit 99
-        dcrun -n 1 --spool disk/job --result stdout head -c 9000000 /dev/zero; echo "status $?"
+        dcrun -n 1 --spool disk/job --keep --result stdout head -c 9000000 /dev/zero; echo "status $?"
         find disk -name '.tmp*'"#;
     let done = test_dir.command("unshare").args("-rm sh -c").arg(script).run().assert_status(0);
     assert_eq!(done.stdout_text(), "status 125\n", "{done}");

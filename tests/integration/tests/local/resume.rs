@@ -176,7 +176,7 @@ fn resume_rejects_directory_without_a_job() {
         .dcrun("--resume empty true")
         .run()
         .assert_status(125)
-        .assert_stderr(&["--resume takes no program"]);
+        .assert_stderr(&["a program does not work with --resume"]);
     test_dir.dcrun("--resume empty -c 4").run().assert_status(125).assert_stderr(&["-c", "--resume"]);
     assert_eq!(fs::read_dir(test_dir.path("empty")).unwrap().count(), 0, "nothing is put there");
 }

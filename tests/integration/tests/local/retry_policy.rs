@@ -58,7 +58,7 @@ fn restart_on_persists_across_resume() {
         .dcrun("--resume job --restart-on none")
         .run()
         .assert_status(125)
-        .assert_stderr(&["cannot be given with --resume"]);
+        .assert_stderr(&["does not work with --resume"]);
 }
 
 #[test]

@@ -180,7 +180,7 @@ fn options_of_wrapper_scripts_are_accepted() {
 #[test]
 fn disabled_cleanup_is_not_ignored_silently() {
     let done = dcmpiexec(&prepare(), "-disable-auto-cleanup true").run();
-    done.assert_status(0).assert_stderr_line(&["-disable-auto-cleanup", "--mpi=none"]);
+    done.assert_status(125).assert_stderr_line(&["an MPI job", "--mpi=none"]);
 }
 
 #[test]

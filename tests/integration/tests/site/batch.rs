@@ -452,15 +452,51 @@ fn aftercorr_dependency_survives_scheduler_restart() {
 }
 
 #[test]
+fn a_script_whose_options_or_files_would_be_lost_is_refused() {
+    let cluster = OneHostCluster::without_nodes();
+    fs::write(cluster.path("tasks"), "a\n").unwrap();
+    for (lines, why) in [
+        ("#SBATCH --dependancy=afterok:1", "line 2: dcbatch has no option --dependancy"),
+        ("set -e\n#SBATCH -d afterok:1", "line 3 has options below"),
+        ("#PBS -W depend=afterok:1", "#PBS"),
+        ("#SBATCH -o job", "the job's script"),
+        ("#SBATCH -a @tasks -e tasks", "the array's tasks"),
+        ("#SBATCH -a 5-7 -i in.%a -o in.%a", "standard input"),
+    ] {
+        fs::write(cluster.path("job"), format!("#!/bin/sh\n{lines}\n")).unwrap();
+        let (status, out, err) = cluster.run_captured("dcbatch", &["job"]);
+        assert!(status == 125 && out.is_empty() && err.contains(why), "{lines}: {err}");
+    }
+}
+
+#[test]
+fn a_job_is_not_detached_from_its_input() {
+    let cluster = OneHostCluster::without_nodes();
+    let dir = dc_integration::TestDir::new();
+    dir.write("lines", "1\n");
+    for (line, status) in [
+        ("dcrun --detach wc <lines", 125),
+        ("cat lines | dcrun --detach wc", 125),
+        ("cat lines | dcrun --detach -i all wc", 125),
+        ("true | dcrun --detach wc", 0),
+        ("dcrun --detach -i lines wc <lines", 0),
+        ("dcrun --detach --commands - <lines", 0),
+    ] {
+        let shell = dir.command("sh").env("DC_CONFIG", cluster.path("dc.toml"));
+        let done = shell.arg("-c").arg(line).run().assert_status(status);
+        assert_eq!(done.stderr_text().contains("-i FILE"), status != 0, "{line}");
+    }
+}
+
+#[test]
 fn slurm_script_gets_slurm_variables_or_a_warning() {
     let mut cluster = OneHostCluster::start();
     cluster.env.extend([("A", "a".into()), ("B", "b".into())]);
     let text = "#!/bin/sh\n#SBATCH -c 2 --mem-per-cpu=100M --export=A,C=c -o out%j\n\
-                echo $A$B$C $DC_MEM $SLURM_JOB_NAME ${SLURM_JOB_ID} ${SLURM_PROCID:-0} || srun true\n#SBATCH -n 9\n#PBS -q a\n";
+                echo $A$B$C $DC_MEM $SLURM_JOB_NAME ${SLURM_JOB_ID} ${SLURM_PROCID:-0} || srun true\n#PBS -q a\n";
     fs::write(cluster.path("job"), text).unwrap();
     let (status, _, err) = cluster.run_captured("dcbatch", &["-W", "job"]);
-    let warnings = ["line 4 is ignored", "#PBS"];
-    assert!(status == 0 && warnings.iter().all(|part| err.contains(part)), "{err}");
+    assert!(status == 0 && err.contains("#PBS"), "{err}");
     wait_for_file_text(&cluster, "out1", "ac 200 job 1 0\n");
     assert_eq!(cluster.run_captured("dcbatch", &["--export=ALL,A=x=", "--mem=90M", "job"]).0, 0);
     wait_for_file_text(&cluster, "out2", "x=b 90 job 2 0\n");

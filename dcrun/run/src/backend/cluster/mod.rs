@@ -171,6 +171,12 @@ pub(crate) fn attach_to_job(
         (attached.resource_request.nodes.clone(), attached.resource_request.resume_state.clone());
     let before = cluster::cluster_job_spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
     let prepared = cluster::prepare_attach(record, inputs, before.as_deref(), &mut session.run_options)?;
+    let files = prepare::CommandFiles::of_run(&session.run_options, &session.at.cwd);
+    // The job's own files were checked at its submission.
+    if !files.writes.is_empty() {
+        prepare::check_overwrites(&prepared.record, files).map_err(JobSetupError::from)?;
+    }
+    let mut session = crate::open_event_stream(session)?;
     session.run_options.keep |=
         attached.resource_request.keep_dirs && !prepared.inputs.shared_directory.is_empty();
     if session.run_options.verbosity > crate::request::Verbosity::Quiet {

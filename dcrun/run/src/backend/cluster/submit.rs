@@ -9,7 +9,7 @@ use crate::messages;
 use crate::prepare::ResumeOverrides;
 use crate::prepare::cluster::PreparedClusterJob;
 use crate::prepare::{ClusterOffer, JobSetupError, cluster};
-use crate::request::{NewJobRequest, RequestError, RunOptions, Verbosity};
+use crate::request::{NewJobRequest, RunOptions, Verbosity};
 use crate::script_step::{EarlierStep, ScriptStep};
 use crate::ui::reporter::AttachRole;
 use dc_cli::CliError;
@@ -110,9 +110,6 @@ pub(crate) fn submit(
     spool: Option<&Path>,
     step: Option<&ScriptStep>,
 ) -> Result<u8, DcrunError> {
-    if session.run_options.continues && job.nodes.detach {
-        return Err(RequestError::ContinueDetached.into());
-    }
     // With `--bcast`, there must be nodes to copy files to.
     let mut scheduler = match !job.nodes.detach || !job.nodes.bcast.is_empty() {
         true => SchedulerSession::connect_and_wait_for_nodes(target, &session)?,
@@ -245,6 +242,7 @@ pub(super) fn submit_and_follow(
     (detach, waits): (bool, &Waits),
     spool: Option<&Path>,
 ) -> Result<u8, DcrunError> {
+    let session = crate::open_event_stream(session)?;
     job.prepared.inputs.notify_command =
         session.run_options.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
     job.prepared.record.options.merge_command.clear();

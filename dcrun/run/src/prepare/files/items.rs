@@ -6,13 +6,9 @@ use crate::request::RequestError;
 use dc_model::job::{JobOptions, MergeTarget};
 use nix::unistd::{AccessFlags, access};
 use std::io;
-use std::path::PathBuf;
 
-/// Checks the input and output of `--items`. `used`: the job's other files.
-pub(crate) fn check_item_files(
-    options: &JobOptions,
-    mut used: Vec<(&'static str, PathBuf)>,
-) -> Result<(), JobSetupError> {
+/// Checks the input and output of `--items`.
+pub(crate) fn check_item_files(options: &JobOptions) -> Result<(), JobSetupError> {
     let Some(items) = &options.items else { return Ok(()) };
     if !options.merges.is_empty() {
         let (option, why) = ("a new --merge", "the place of the answers was fixed at the job's start");
@@ -26,6 +22,5 @@ pub(crate) fn check_item_files(
         };
         readable.map_err(|source| JobSetupError::Read { path: path.clone(), source })?;
     }
-    used.push(("the file of the items", items.input.clone().unwrap_or_else(|| "/dev/stdin".into())));
-    merge_target::check_resolved_targets(items.output.clone().map(MergeTarget::concat).as_slice(), &used)
+    merge_target::check_resolved_targets(items.output.clone().map(MergeTarget::concat).as_slice())
 }

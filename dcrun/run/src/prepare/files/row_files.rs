@@ -58,8 +58,8 @@ fn with_placeholders(pattern: &[u8], columns: &[Vec<u8>]) -> Vec<u8> {
     changed
 }
 
-/// Warns of braces in the name of an output file that stay as they are.
-pub(crate) fn unknown_column_warning(record: &JobRecord) -> Option<String> {
+/// Refuses braces in the name of an output file that would stay as they are, so that all subtasks shared the file.
+pub(crate) fn check_columns_are_known(record: &JobRecord) -> Result<(), JobSetupError> {
     let streams = &record.options.streams;
     for target in [&streams.stdout, &streams.stderr] {
         let Some(OutputTarget::File(pattern)) = target else { continue };
@@ -67,10 +67,8 @@ pub(crate) fn unknown_column_warning(record: &JobRecord) -> Option<String> {
         if let Some((_, rest)) = text.split_once('{')
             && let Some((word, _)) = rest.split_once('}')
         {
-            return Some(format!(
-                "{{{word}}} is no column of a table (--subtasks), and stays in the file's name"
-            ));
+            return Err(JobSetupError::NoColumn(word.to_owned()));
         }
     }
-    None
+    Ok(())
 }

@@ -3,13 +3,15 @@
 
 use crate::prepare::JobSetupError;
 use dc_model::SubtaskId;
-use dc_model::job::{JobOptions, JobRecord, OriginalStdin, StdinOption, StdinSource};
+use dc_model::job::{JobOptions, JobRecord, OriginalStdin, StdinOption, StdinSource, StreamOptions};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::syntax::size;
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::stat::{SFlag, fstat};
-use nix::unistd::{Whence, dup2_stdin, getpgrp, isatty, lseek, tcgetpgrp};
+use nix::unistd::{Whence, dup2_stdin, getpgrp, isatty, lseek, read, tcgetpgrp};
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -17,6 +19,8 @@ use std::path::Path;
 pub(crate) const DEFAULT_STDIN_BUFFER_BYTES: u64 = 64 << 20;
 /// Upper limit for `DC_STDIN_KEEP`.
 const STDIN_BUFFER_BYTES_MAX: u64 = 1 << 40;
+/// How long the program that has started dcrun may take to close a pipe into which it writes nothing.
+const PIPE_END_WAIT_MS: u16 = 1000;
 /// dcrun's own standard input, as a path that can be opened anew.
 const OWN_STDIN_PATH: &str = "/proc/self/fd/0";
 
@@ -133,6 +137,21 @@ pub(crate) fn relay_for_cluster(source: StdinSource) -> Result<StdinSource, JobS
     });
     opened.map_err(|source| JobSetupError::Read { path: path.to_owned(), source })?;
     Ok(StdinSource::Relay { only })
+}
+
+/// Refuses to detach a job from input that it would have got. A pipe that has not ended may still bring some.
+pub(crate) fn check_no_input_is_dropped(streams: &StreamOptions) -> Result<(), JobSetupError> {
+    let stdin = io::stdin();
+    let is_empty = match &streams.original_stdin {
+        OriginalStdin::Nothing => true,
+        OriginalStdin::File { offset, .. } => fstat(&stdin).is_ok_and(|file| file.st_size as u64 <= *offset),
+        OriginalStdin::Stream if isatty(&stdin) == Ok(true) => streams.stdin == StdinOption::Default,
+        OriginalStdin::Stream => {
+            let mut polled = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
+            poll(&mut polled, PIPE_END_WAIT_MS) == Ok(1) && read(&stdin, &mut [0]) == Ok(0)
+        }
+    };
+    if is_empty { Ok(()) } else { Err(JobSetupError::DetachedInput) }
 }
 
 /// Returns the stdin of the resuming dcrun, if it has any. It replaces the pipe that the job originally read.

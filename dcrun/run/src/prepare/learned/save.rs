@@ -223,24 +223,14 @@ fn reread_unchanged_domain(record: &JobRecord) -> Option<Domain> {
     if found.file.has_same_content(&grid.file) { Some(found.domain) } else { None }
 }
 
-/// Refuses a file for `--save-cost` that could not be written after the run, or is one of the job's own.
+/// Refuses a file for `--save-cost` that could not be written after the run.
 pub(crate) fn check_save_cost_target(
     file: &Path,
     record: &JobRecord,
-    list: Option<&Path>,
     at: &ProcessEnv,
 ) -> Result<(), JobSetupError> {
     SubtaskTimesFile::for_job(record, at)
         .ok_or_else(|| JobSetupError::Cost(apply::too_large_message("--save-cost")))?;
-    let real = |path: &Path| AtomicFile::resolve_symlinks(path).ok();
-    let inputs = record.domain.iter().map(|it| &*it.file.path).chain(list).chain([&*record.kernel.path]);
-    let mut used = inputs.chain(record.options.merges.iter().map(|merge| &*merge.path));
-    if used.any(|path| real(path).is_some_and(|path| Some(path) == real(file))) {
-        return Err(JobSetupError::Cost(format!(
-            "--save-cost {}: the job uses this file; give another",
-            escaped(file)
-        )));
-    }
     AtomicFile::for_target(file)
         .map(drop)
         .map_err(|error| JobSetupError::Cost(format!("--save-cost: {error}")))

@@ -12,6 +12,7 @@ mod protection;
 mod recognise;
 mod self_contained;
 mod shell_variables;
+mod subtask_lists;
 mod wrapped;
 
 use super::{JobSetupError, ProcessEnv, container, kernel};
@@ -29,6 +30,7 @@ pub(crate) use self_contained::is_self_contained;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+pub(crate) use subtask_lists::check_subtasks_are_run;
 use thiserror::Error;
 
 const PMIX_LIBRARY: &str = "libpmix.so.2";
@@ -130,6 +132,22 @@ pub enum MpiSetupError {
          leave it out; --mpi=none starts N programs that know nothing of each other"
     )]
     CleanEnvironment(String),
+    #[error(
+        "the {rows} rows would share one run of an MPI program: --mpi=none runs each on one rank, and an array of \
+         dcbatch gives each an MPI job; for a program that takes its rows through dc, see dc-mpi(7)"
+    )]
+    Sweep { rows: usize },
+    #[error(
+        "an MPI job of {} has {blocks} blocks, and its program does not take them through dc: give each rank one \
+         block, call dc_select(), or start independent ranks with --mpi=none",
+        count_with_noun(u64::from(*ranks), "rank", "ranks")
+    )]
+    UnreadBlocks { blocks: usize, ranks: u32 },
+    #[error(
+        "{0} is an MPI program, and the command uses DC_SUBTASK: --mpi=none gives each subtask a run of its own, \
+         --mpi=native starts the ranks as one MPI job"
+    )]
+    Ambiguous(String),
     /// `DC_MPI_TIMEOUT` is not a valid number.
     #[error("DC_MPI_TIMEOUT={}: not a number of seconds from 1 to {TIMEOUT_S_MAX}", given.escape_debug())]
     Timeout { given: String },
@@ -208,7 +226,9 @@ pub(crate) fn decide_job_launch(
     cwd: &Path,
 ) -> Result<MpiLaunchDecision, MpiSetupError> {
     let mut decision = decide_command_launch(job, program, at, cwd)?;
-    let is_alone = job.work == SubtaskSource::Plain && job.ranks.unwrap_or(1) == 1;
+    let nodes = &job.nodes.node_request;
+    let ranks = job.ranks.unwrap_or(nodes.nodes_min.max(nodes.ranks_per_node));
+    let is_alone = job.work == SubtaskSource::Plain && ranks <= 1 && !job.has_colon;
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
     let paths = wrapped::ProgramSearchPaths {
         path: at.var("PATH"),
@@ -220,18 +240,24 @@ pub(crate) fn decide_job_launch(
     let scripts: Vec<&Path> = [own, behind].into_iter().flatten().collect();
     let wrapped =
         std::cell::LazyCell::new(|| wrapped::find_wrapped_mpi_program(&job.kernel, &scripts, paths));
+    if decision.launcher.is_none()
+        && job.mpi == MpiLaunchMode::Auto
+        && !is_alone
+        && let Some(wrapped) = &*wrapped
+    {
+        // Independent runs, such as the members of an ensemble, tell themselves apart by their subtask.
+        if wrapped::mentions(&job.kernel, &scripts, "DC_SUBTASK") {
+            return Err(MpiSetupError::Ambiguous(dc_sys::files::escaped(&wrapped.file).to_string()));
+        }
+        // This host's libraries tell nothing about those in a container.
+        let (asked, file) = match wrapped.is_python || job.options.has_container {
+            true => (MpiLaunchMode::Native, Path::new("")),
+            false => (MpiLaunchMode::Auto, &*wrapped.file),
+        };
+        decision.launcher = decide_program_launch(asked, file, at)?.launcher;
+    }
     // Under `--mpi=none` an MPI program has a warning instead of a launcher.
     let is_mpi = decision.launcher.is_some() || decision.warning.is_some();
-    if !is_mpi && job.mpi == MpiLaunchMode::Auto && !is_alone {
-        decision.warning = wrapped.as_ref().map(|wrapped| {
-            format!(
-                "{} is an MPI program ({}), and each of its ranks is rank 0 of 1 here: --mpi=native starts them as one MPI \
-                 job, --mpi=none says that they are meant to be alone",
-                wrapped.program.escape_debug(),
-                wrapped.by
-            )
-        });
-    }
     decision.protection =
         protection::decide_file_protection(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
     Ok(decision)
@@ -267,7 +293,7 @@ pub(crate) fn find_mpmd_programs(
     let find = |name: &OsString| container::find_program(&typed, name, at);
     // A kernel that is missing or cannot be run is reported later.
     let first = find(first).unwrap_or_default();
-    let decided = decide_command_launch(job, &first, at, &at.cwd);
+    let decided = decide_job_launch(job, &first, None, at, &at.cwd);
     if !decided.is_ok_and(|decision| decision.launcher.is_some()) {
         return Ok(());
     }
@@ -316,7 +342,7 @@ fn check_same_mpi(first: &Path, parts: &[MpmdProgram], at: &ProcessEnv) -> Resul
 
 /// Decides how a command is launched, by the MPI that the kernel's file is linked with. If the kernel is a known
 /// wrapper such as `nice`, the wrapped program decides.
-pub(crate) fn decide_command_launch(
+fn decide_command_launch(
     job: &NewJobRequest,
     kernel: &Path,
     at: &ProcessEnv,

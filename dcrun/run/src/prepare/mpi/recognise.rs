@@ -99,6 +99,16 @@ pub(crate) fn find_needed_library(program: &Path, library: &str, library_path: &
     LibraryResolver::new(library_path).find(program, &own, |name| (name == library).then_some(()))?.2
 }
 
+/// Whether a program needs a shared library whose name begins like this, directly or through another library.
+pub(crate) fn needs_library_named(program: &Path, start: &str, library_path: &str) -> bool {
+    let Some(own) = File::open(program).ok().and_then(|file| read_link_info(&ReadCache::new(file))) else {
+        return false;
+    };
+    LibraryResolver::new(library_path)
+        .find(program, &own, |name| name.starts_with(start).then_some(()))
+        .is_some()
+}
+
 /// Whether a program is directly linked with an MPI library.
 #[must_use]
 pub(crate) fn links_mpi(program: &Path) -> bool {

@@ -1,5 +1,4 @@
-//! Detects MPI programs that the kernel starts. Behind a known wrapper such as `nice` they form one MPI job. In a
-//! script or shell command each rank would be rank 0 of 1, so the user is warned.
+//! Detects MPI programs that the kernel starts: behind a wrapper such as `nice`, in a script or in a shell command.
 
 use super::recognise::{DetectedMpi, links_mpi, recognise};
 use super::shell_variables::ShellVariableExpander;
@@ -17,8 +16,9 @@ const PROGRAM_LOOKUPS_MAX: usize = 64;
 /// How many words at the start of a script's command may name a program, not counting options and numbers, as in `exec
 /// nice ./ocean`.
 const COMMAND_WORDS_MAX: usize = 4;
-/// Names of MPI launchers. A kernel that calls one of these starts MPI ranks without dcrun.
-const MPI_LAUNCHER_NAMES: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
+/// Names of MPI launchers. A kernel that calls one of these starts an MPI job of its own.
+const MPI_LAUNCHER_NAMES: [&str; 9] =
+    ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun", "dcrun", "dcmpiexec"];
 /// Wrapper programs, which run the first program among their arguments once.
 const WRAPPER_PROGRAM_NAMES: [&str; 7] = ["env", "nice", "time", "numactl", "valgrind", "taskset", "stdbuf"];
 /// Common shell commands that start no other program. They are skipped, because looking up their arguments would slow
@@ -31,11 +31,12 @@ const SHELL_UTILITY_NAMES: [&str; 30] = [
 /// Limit on the Python modules searched for an import of mpi4py.
 const PYTHON_MODULES_MAX: usize = 32;
 
-/// An MPI program that the kernel starts, and the library or module by which it was recognised.
+/// An MPI program that the kernel starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct WrappedMpiProgram {
-    pub program: String,
-    pub by: String,
+    pub file: PathBuf,
+    /// Whether the file is a script that imports mpi4py.
+    pub is_python: bool,
 }
 
 /// Where programs are looked for.
@@ -85,8 +86,14 @@ pub(crate) fn runs_mpi4py(argv: &[OsString]) -> bool {
         && words.next().is_some_and(|module| module.split('.').next() == Some("mpi4py"))
 }
 
-/// Whether a script imports mpi4py, itself or by the modules beside it.
-fn imports_mpi4py(script: &Path) -> bool {
+/// Whether a command or one of its scripts has this text.
+pub(crate) fn mentions(argv: &[OsString], scripts: &[&Path], text: &str) -> bool {
+    argv.iter().any(|word| word.to_string_lossy().contains(text))
+        || scripts.iter().any(|script| read_script_text(script).is_some_and(|script| script.contains(text)))
+}
+
+/// Whether a Python script imports this module, itself or by the modules beside it.
+pub(crate) fn imports_module(script: &Path, wanted: &str) -> bool {
     let directory = script.parent().unwrap_or(script);
     let (mut open, mut seen) = (vec![script.to_owned()], BTreeSet::new());
     while let Some(file) = open.pop() {
@@ -96,7 +103,7 @@ fn imports_mpi4py(script: &Path) -> bool {
                 continue;
             }
             for module in words.take_while(|word| !matches!(*word, "import" | "#")) {
-                if module.split('.').next() == Some("mpi4py") {
+                if module.split('.').next() == Some(wanted) {
                     return true;
                 }
                 let path = directory.join(module.trim_start_matches('.').replace('.', "/"));
@@ -116,11 +123,8 @@ pub(crate) fn find_wrapped_mpi_program(
     scripts: &[&Path],
     paths: ProgramSearchPaths<'_>,
 ) -> Option<WrappedMpiProgram> {
-    if let Some(script) = scripts.iter().find(|script| imports_mpi4py(script)) {
-        return Some(WrappedMpiProgram {
-            program: script.to_string_lossy().into_owned(),
-            by: "mpi4py".to_owned(),
-        });
+    if let Some(script) = scripts.iter().find(|script| imports_module(script, "mpi4py")) {
+        return Some(WrappedMpiProgram { file: script.to_path_buf(), is_python: true });
     }
     let words = candidate_program_words(argv, scripts, paths)?;
     let kernel = argv.first().map(|name| name.to_string_lossy().into_owned());
@@ -135,9 +139,7 @@ pub(crate) fn find_wrapped_mpi_program(
         }
         match recognise(&file, paths.library_path) {
             DetectedMpi::NotMpi => None,
-            DetectedMpi::Mpi { by, .. } | DetectedMpi::Foreign { by } => {
-                Some(WrappedMpiProgram { program: file.to_string_lossy().into_owned(), by })
-            }
+            _ => Some(WrappedMpiProgram { file, is_python: false }),
         }
     })
 }
@@ -252,18 +254,18 @@ mod tests {
         let script = dir.path().join("k");
         let paths = ProgramSearchPaths { path: None, library_path: "", cwd: dir.path(), vars: &[] };
         let argv = ["python3", "k"].map(OsString::from);
-        let by = |text: &str| {
+        let is_found = |text: &str| {
             std::fs::write(&script, text).unwrap();
-            find_wrapped_mpi_program(&argv, &[&script], paths).map(|wrapped| wrapped.by)
+            find_wrapped_mpi_program(&argv, &[&script], paths).is_some()
         };
-        assert_eq!(by("import sys\nfrom mpi4py import MPI\n").as_deref(), Some("mpi4py"));
-        assert_eq!(by("# from mpi4py import MPI\nprint('import mpi4py')\n"), None);
-        assert_eq!(by("#!/bin/sh\nls -l\necho hi | cat\n"), None);
-        assert_eq!(by("\0\0from mpi4py import MPI\n"), None);
+        assert!(is_found("import sys\nfrom mpi4py import MPI\n"));
+        assert!(!is_found("# from mpi4py import MPI\nprint('import mpi4py')\n"));
+        assert!(!is_found("#!/bin/sh\nls -l\necho hi | cat\n"));
+        assert!(!is_found("\0\0from mpi4py import MPI\n"));
         std::fs::write(dir.path().join("model.py"), "import model, solver").unwrap();
-        assert_eq!(by("from model import run"), None);
+        assert!(!is_found("from model import run"));
         std::fs::write(dir.path().join("solver.py"), "import mpi4py.MPI as M").unwrap();
-        assert_eq!(by("from model import run").as_deref(), Some("mpi4py"));
+        assert!(is_found("from model import run"));
     }
 
     #[test]

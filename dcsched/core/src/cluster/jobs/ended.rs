@@ -51,6 +51,7 @@ pub(super) fn record_job_end(
     let mut reason = String::new();
     if status == exit::OK {
         predict::record_kernel_timing(tables, now, id, out);
+        resume::keep_unmerged_results(tables, id, out);
     } else {
         reason = failure_reason_of(tables, id, status).chars().take(REASON_CHARS_MAX).collect();
         resume::keep_files_for_resume(tables, id, out);

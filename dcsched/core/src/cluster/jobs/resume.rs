@@ -68,6 +68,18 @@ impl Jobs<'_> {
     }
 }
 
+/// Journals that nodes keep the results of a job that is about to succeed without a merge, so that a dcrun can fetch them.
+pub(super) fn keep_unmerged_results(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let Some(job) = tables.jobs().decoded_job(id) else { return };
+    // The results of --map go into a store if they are not merged.
+    let is_delivered = job.spec().has_merge() || job.spec().options.declining_status.is_some();
+    let has_results = job.durable().subtasks.iter().any(|subtask| subtask.result.is_some());
+    if !is_delivered && has_results && entry.is_resumable_kind() {
+        tables.commit_record(ClusterRecord::FilesKept { job: id }, out);
+    }
+}
+
 /// Journals that nodes keep a job's checkpoints and results for a resume. For a job that is about to end early and
 /// may have such files.
 pub(super) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {

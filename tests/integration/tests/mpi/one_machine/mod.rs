@@ -204,12 +204,48 @@ fn gang_ranks_get_subtask_lists_when_subtasks_exceed_ranks() {
     }
 }
 
-/// An MPI program in a script is not recognised: a message names the option that makes it one job.
 #[test]
-fn mpi_program_behind_a_wrapper_gets_a_hint() {
+fn rows_and_blocks_that_an_mpi_program_would_not_see_are_refused() {
     for mpi in installed_mpis() {
         let test_dir = TestDir::new();
-        let option = "--mpi=native ";
+        test_dir
+            .write("model.c", "#include <mpi.h>\nint main(void) { MPI_Init(0, 0); return MPI_Finalize(); }");
+        test_dir.command(format!("mpicc.{}", mpi.name)).args("model.c -o model").run().assert_status(0);
+        test_dir.write_script("wrap", "exec ./model");
+        test_dir.write("runs.csv", "x\n1\n2\n");
+        test_dir.write("sea.pbm", "P1\n2 1\n1 1\n");
+        for line in [
+            "--subtasks runs.csv ./model {x}",
+            "--subtasks runs.csv ./wrap {x}",
+            "-n 1 --mpi=native --subtasks runs.csv ./wrap {x}",
+            "-n 1 --domain sea.pbm --split 2 ./model",
+            "-n 2 sh -c ./model<in.$DC_SUBTASK",
+        ] {
+            test_dir.dcrun(line).run().assert_status(125).assert_stderr_line(&["--mpi=none"]);
+        }
+        test_dir.assert_no_leftovers();
+        test_dir.dcrun("--mpi=none --subtasks runs.csv ./model {x}").run().assert_status(0);
+    }
+}
+
+#[test]
+fn ranks_that_load_an_mpi_unseen_and_alone_fail() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        test_dir.write(
+            "model.c",
+            "#include <mpi.h>\n#include <unistd.h>\nint main(void) { pause(); MPI_Init(0, 0); }",
+        );
+        test_dir.command(format!("mpicc.{}", mpi.name)).args("model.c -o model").run().assert_status(0);
+        let done = test_dir.dcrun("-q -n 2 --oversubscribe").shell_kernel("exec ./m*l").run();
+        done.assert_status(125).assert_stderr_line(&["rank 0 of 1", "--mpi=native"]);
+    }
+}
+
+#[test]
+fn mpi_program_behind_a_wrapper_forms_one_job() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
         test_dir.write_script("wrap", &format!("set -e; A=1 exec {}", mpi.kernel.display()));
         fs::create_dir(test_dir.path("bin")).unwrap();
         std::os::unix::fs::symlink(&mpi.kernel, test_dir.path("bin/model")).unwrap();
@@ -223,9 +259,8 @@ fn mpi_program_behind_a_wrapper_gets_a_hint() {
                 let ask = test_dir.dcrun(&format!("-n 2 --oversubscribe {options}"));
                 words.iter().fold(ask, |ask, word| ask.arg(word)).run().assert_status(0)
             };
-            run("").assert_stderr_line(&["dcrun: ", "rank 0 of 1", option, "--mpi=none"]);
-            assert!(!run("--mpi=none").stderr_text().contains("rank 0 of 1"), "{words:?}");
-            assert!(run(option).stdout_text().contains(" of 2"), "{words:?}");
+            assert!(run("").stdout_text().contains(" of 2"), "{words:?}");
+            assert!(run("--mpi=none").stdout_text().contains(" of 1"), "{words:?}");
         }
     }
 }

@@ -29,8 +29,10 @@ fn mpi_ranks_communicate_and_get_input_directory_and_binding() {
     let kernels = build_for_each_mpi("mpi_probe");
     for (mpi, kernel) in &kernels {
         for (layout, size) in LAYOUTS {
+            // A command that names the rank's list counts as one that reads it.
             let ask =
-                cluster.command(0, "dcrun").args(layout).args("--subtasks list").arg(kernel).arg("talk");
+                cluster.command(0, "dcrun").args(layout).args("--subtasks list env READS=DC_SUBTASK_FILE");
+            let ask = ask.arg(kernel).arg("talk");
             let ended = ask.stdin(shared.join("input")).run().assert_status(0);
             let lines = sorted(&ended);
             assert_eq!(lines.len(), size, "{mpi}: {lines:?}");

@@ -207,7 +207,7 @@ fn finished_steps_are_skipped_in_later_runs_of_the_same_job() {
         assert_eq!(site.run_line("dcrun --skip-if-done -n 1 echo outside"), "outside");
     }
     let (status, _, error) = site.0.run_captured("dcrun", &["--skip-if-done", "--detach", "true"]);
-    assert!(status == 125 && error.contains("cannot go with --detach"), "{error}");
+    assert!(status == 125 && error.contains("does not work with --detach"), "{error}");
 }
 
 #[test]
