@@ -39,7 +39,7 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
 #[test]
 fn killed_rank_resumes_from_its_last_checkpoint() {
     let test_dir = TestDir::new();
-    let done = counter(&test_dir, "-n 1", "1:7:9").assert_status(0);
+    let done = counter(&test_dir, "-n 1 --merge concat:out", "1:7:9").assert_status(0);
     assert_eq!(starts(&test_dir), [(1, 0), (2, 6)]);
     assert_eq!(done.stdout_text(), format!("subtask 0: {}\n", sum(0)));
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
