@@ -119,6 +119,7 @@ pub fn prepare_step(
             .options(options)
             .subtasks_and_domain(subtasks, None)
             .build();
+    super::check_overwrites(&record, super::CommandFiles::default())?;
     let input = match stdin::rank_stdin_source(&record, false)? {
         // As in Slurm, srun consumes a file on its standard input.
         StdinSource::FileAt { only, .. } => StdinSource::Relay { only },

@@ -203,14 +203,10 @@ pub(super) fn prepare_resumed_run(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedJob, JobSetupError> {
-    merge_target::check_resolved_targets(
-        &record.options.merges,
-        &merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
-    )?;
-    super::files::items::check_item_files(
-        &record.options,
-        merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
-    )?;
+    merge_target::check_resolved_targets(&record.options.merges)?;
+    super::files::items::check_item_files(&record.options)?;
+    let files = super::CommandFiles::of_run(run_options, &at.cwd);
+    super::draft::check_files_of_run(&record, files, run_options, at)?;
     // The step of a script is resumed by its script, to which nobody can add --force.
     if !force && at.var(dc_client::ALLOCATION_VARIABLE).is_none() {
         crate::rerun::check_not_replaced(record.uuid).map_err(Box::new)?;
@@ -269,8 +265,7 @@ fn new_merge_targets(
     if record.options.is_dynamic() {
         super::draft::check_merges_of_dynamic_split(merges)?;
     }
-    let used = merge_target::files_of_resumed_job(record, run_options, &at.cwd);
-    merge_target::resolve_and_check_targets(merges, run_options.fill.as_ref(), &at.cwd, &used)
+    merge_target::resolve_and_check_targets(merges, run_options.fill.as_ref(), &at.cwd)
 }
 
 /// Checks that this user owns the job's directory, before anything in it is opened. Another user who resumed the job

@@ -192,9 +192,9 @@ fn a_state_that_does_not_fit_is_refused() {
     for (arguments, status, said) in [
         ("b.pbm --start-from first ./stencil 4 1 0 1 1 0", 1, "other effective cells"),
         ("a.pbm --start-from first ./stencil 4 1 0 2 1 0", 1, "this kernel has u (u4, 2 levels)"),
-        ("a.pbm --start-from first --save-state ./first/ ./stencil", 125, "another directory"),
+        ("a.pbm --start-from first --save-state ./first/ ./stencil", 125, "would be replaced"),
         ("a.pbm --start-from none ./stencil", 125, "has no state"),
-        ("a.pbm --save-state first true", 125, "for one MPI program"),
+        ("a.pbm --save-state first true", 125, "a job without MPI"),
         ("a.pbm --save-state first --mpi=native true", 125, "has left no state"),
         ("a.pbm --halo 1 --periodic x ./stencil 4 1 0 1 1 0", 1, "differ from the kernel's"),
         ("a.pbm --mpi=none --split 2 ./stencil 4 1 0 1 1 0", 1, "as an MPI job"),
@@ -209,11 +209,11 @@ fn only_jobs_that_are_known_to_bear_it_take_other_ranks() {
     dir.write("a.pbm", "P1 4 1 1111");
     dir.write_script("kernel", "[ $DC_SUBTASK != 0 ] || echo $DC_NTASKS; exit 3");
     for (number, options, said) in [
-        (1, "--domain a.pbm --split 4", ""),
+        (1, "--keep-going --domain a.pbm --split 4", ""),
         (2, "--domain a.pbm --mpi=native", "own blocks"),
-        (3, "", "subtask of its own"),
+        (3, "--keep-going", "subtask of its own"),
     ] {
-        let job = format!("--continue job{number} --keep-going --oversubscribe {options} ./kernel");
+        let job = format!("--continue job{number} --oversubscribe {options} ./kernel");
         dir.dcrun(&format!("-n 1 {job}")).run().assert_status(3);
         let continued = dir.dcrun(&format!("-n 2 {job}")).run().assert_status(3).assert_stderr(&[said]);
         assert_eq!(continued.stdout_text(), if said.is_empty() { "2\n" } else { "1\n" });
