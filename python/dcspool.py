@@ -40,7 +40,6 @@ import json
 import os
 import sys
 import threading
-import warnings
 import zlib
 from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Sequence, Set, Tuple, Type, Union
 
@@ -811,7 +810,7 @@ class _FieldPoints:
         if best is not None:
             return best
         if len(away) and not is_near:
-            warnings.warn(f"the field's points on {', '.join(self.dims)} are not the domain's: cells are paired by position")
+            raise InvalidError(f"the field's points on {', '.join(self.dims)} are not the domain's: give its .values to pair cells by position")
         return None
 
     def _locate_list(self, points: Any, tolerance: float) -> Optional[Tuple[List[str], List[Any]]]:
@@ -1375,7 +1374,7 @@ def cut(field: Any) -> Any:
         if _is_xarray(field):
             fitting = [at for at in fitting if not _is_time(field, field.dims[at])] or fitting
         if len(fitting) > 1 and whole.nx > 1:
-            warnings.warn(f"several axes of the shape {shape} may be the domain's cells: the last of them is cut")
+            raise InvalidError(f"several axes of the shape {shape} may be the domain's cells: index the right one with dcspool.indices()")
         at = fitting[-1]
         dims = getattr(field, "dims", getattr(field, "dimensions", ()))[at:at + 1]
         if any(map(_counts_other_cells, dims)):

@@ -163,10 +163,11 @@ class Labels(unittest.TestCase):
         row, column = numpy.indices((NY, NX))
         data = xarray.DataArray(INDEX + 1.0, {"lon": (("j", "i"), column + row / 9), "lat": (("j", "i"), row + 0.0)}, ("j", "i"), "v")
         data.to_netcdf("mask.nc")
-        for shift in [0.5, 70.25]:
-            data.assign_coords(lon=data.lon + shift).to_netcdf("data.nc")
-            self.assertEqual("paired by position" in return_input("mask.nc:v", "data.nc", "out.nc"), shift > 1)
-            assert_array_equal(xarray.load_dataset("out.nc").v, data)
+        data.assign_coords(lon=data.lon + 0.5).to_netcdf("data.nc")
+        return_input("mask.nc:v", "data.nc", "out.nc")
+        assert_array_equal(xarray.load_dataset("out.nc").v, data)
+        data.assign_coords(lon=data.lon + 70.25).to_netcdf("data.nc")
+        self.assertIn("are not the domain's: give its .values", return_input("mask.nc:v", "data.nc", "far.nc", status=1))
 
     def test_nodes_are_not_taken_for_as_many_faces(self) -> None:
         xarray.Dataset({"active": ("n_face", [1, 1, 1, 1, 1, 1])}).to_netcdf("mask.nc")
