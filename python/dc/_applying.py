@@ -2,40 +2,61 @@
 
 from __future__ import annotations
 
+import gc
 import pickle
 import sys
 import types
 from contextlib import suppress
-from typing import Any, Callable, Dict, List, Optional
+from typing import Any, Callable, Dict, List, NoReturn, Optional
 
-from . import _unpack
+from . import _caches, _unpack
 from ._context import Setting
 from ._own_files import is_own_source
 
 _ABSENT = object()
 
 
+class _Withheld:
+    """Stands in for a value that has not reached this worker, so that the tasks that use it fail, and no others."""
+
+    def __init__(self, key: str, reason: str) -> None:
+        name = key.replace(":", ".")
+        object.__setattr__(self, "text", f"the caller's {name} does not reach tasks, because {reason}: set it in the initializer")
+
+    def _refuse(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise RuntimeError(object.__getattribute__(self, "text"))
+
+    __getattribute__ = __setattr__ = __call__ = __bool__ = __eq__ = __repr__ = __enter__ = __exit__ = _refuse
+    __len__ = __iter__ = __getitem__ = __setitem__ = _refuse
+
+
 class WorkerSettings:
     """It is also a finder of modules, so that a worker imports only those that its calls need."""
 
-    def __init__(self, tell: Callable[..., None]) -> None:
-        self._tell = tell
+    def __init__(self) -> None:
         self._settings: Dict[str, Setting] = {}
         # The settings that have been dealt with. What the initializer or a task does to them stays until they change.
-        self._seen: Dict[str, Setting] = {}
+        self._seen: Dict[str, Optional[Setting]] = {}
         # By module: the checksums that its attributes had after the import.
         self._imported: Dict[str, Dict[str, Any]] = {}
         # What settings have replaced, for the case that the caller takes them back.
         self._replaced: Dict[str, Any] = {}
+        # The checksums of the values that have taken their places.
+        self._given: Dict[str, Any] = {}
+        # The values that are being unpickled.
+        self._arriving: _unpack.Definitions = {}
+        # The attributes that cannot be set, each with the reason. The initializer may still set them.
+        self._missing: Dict[str, str] = {}
+        self._is_ready = False
         # During an import: the modules that it has loaded so far.
         self._loading: Optional[List[types.ModuleType]] = None
         sys.meta_path.insert(0, self)
+        _unpack.attribute = self._attribute
 
-    def follow(self, settings: Dict[str, Setting]) -> None:
+    def follow(self, settings: Dict[str, Setting], is_ready: bool) -> None:
+        """It `is_ready` after the initializer."""
         self._settings = settings
-        for key in self._seen.keys() - settings.keys():
-            del self._seen[key]
-            self._withdraw(key)
+        self._is_ready = is_ready
         self._apply_changes()
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
@@ -51,14 +72,15 @@ class WorkerSettings:
     def _import(self, module: types.ModuleType, execute: Callable[[types.ModuleType], None]) -> None:
         """Settings wait for the end of the outermost import, since they may refer to any of its modules."""
         # A worker that imports none of the user's modules starts sooner without this one.
-        from ._own_modules import Fingerprint, attributes_of
+        from ._own_modules import DEFINED, Attributes, checksum_of
 
         loading = self._loading
         if loading is not None:
             execute(module)
             loading.append(module)
             return
-        before = {key: _checksum(key) for key in self._replaced}
+        before = {key: _checksum(key) for key in self._replaced if f"{module.__name__}:" in self._settings}
+        containers = [(it, it.copy()) for it in map(_own, before) if type(it) in (list, dict, set)]
         loading = self._loading = []
         try:
             execute(module)
@@ -66,78 +88,142 @@ class WorkerSettings:
         finally:
             self._loading = None
             for loaded in loading:
-                values = attributes_of(loaded)[0]
-                self._imported[loaded.__name__] = {key: Fingerprint(value).checksum for key, value in values.items()}
+                values = Attributes(loaded).values
+                self._imported[loaded.__name__] = {key: None if it is DEFINED else checksum_of(it) for key, it in values.items()}
             # A module may add itself to a list of another, in which the caller's value has it already.
+            for container, contents in containers:
+                container.clear()
+                (container.extend if type(container) is list else container.update)(contents)
             for key, checksum in before.items():
                 if _checksum(key) != checksum:
-                    self._apply(key, self._seen[key])
+                    self._seen.pop(key, None)
+                    _unpack.forget(key)
             self._apply_changes()
 
     def _apply_changes(self) -> None:
-        for key, setting in self._settings.items():
-            imported = self._imported.get(key.partition(":")[0])
-            seen = self._seen.get(key)
-            if imported is None or setting == seen:
-                continue
-            self._seen[key] = setting
-            if setting.checksum is None:
-                differs = setting.is_deleted or bool(setting.definitions) or imported.get(key) is not None
-            else:
-                differs = key in self._replaced or setting.checksum != imported.get(key)
-            if differs:
-                self._apply(key, setting)
+        imported = [key for checksums in self._imported.values() for key in checksums]
+        for key in [*self._settings, *self._replaced, *imported]:
+            self._apply(key)
+        while self._is_ready and self._missing:
+            self._withhold(*self._missing.popitem())
 
-    def _apply(self, key: str, setting: Setting) -> None:
-        from ._own_modules import refill
+    def _attribute(self, key: str) -> Any:
+        """For a pickle that refers to the attribute."""
+        owner, name = _unpack.owner_of(key)
+        self._apply(key)
+        if key in self._arriving:
+            return _unpack.value_of(key, {key: self._arriving[key]})
+        return getattr(owner, name)
 
-        if setting.is_deleted:
-            return self._delete(key)
-        if not setting.definitions:
-            return self._warn(key, "the module computes it, and tasks keep that value; assign or delete it in the script to change that")
-        try:
-            _unpack.define(pickle.loads(setting.definitions))
-            part = _unpack.defined[key]
-            if isinstance(part, str):
-                return self._warn(key, part)
-            owner, name = _unpack.owner_of(key)
-            own = vars(owner).get(name, _ABSENT)
-            setattr(owner, name, refill(own, *part.value) if setting.is_in_place else part.value)
-            self._replaced.setdefault(key, own)
-            _unpack.functions.clear()
-        except Exception as error:
-            self._warn(key, f"it could not be set: {error!r}")
-
-    def _delete(self, key: str) -> None:
-        with suppress(AttributeError, KeyError):  # This process lacks it too.
-            owner, name = _unpack.owner_of(key)
-            self._replaced.setdefault(key, vars(owner)[name])
-            delattr(owner, name)
-            _unpack.functions.clear()
-
-    def _withdraw(self, key: str) -> None:
-        """The caller has deleted an attribute that it had added, or has put back the module's own function."""
-        if key not in self._replaced:
+    def _apply(self, key: str) -> None:
+        module, _, path = key.partition(":")
+        setting = self._settings.get(key)
+        if not path or module not in self._imported or f"{module}:" not in self._settings or self._seen.get(key, _ABSENT) == setting:
             return
-        replaced = self._replaced.pop(key)
+        self._seen[key] = setting
+        self._missing.pop(key, None)
+        is_imported = key in self._imported[module]
+        if setting is None and is_imported:
+            # A submodule that the caller has not imported is no deleted attribute, and a cache fills itself again.
+            if key.replace(":", ".") not in sys.modules and not path.endswith(_caches.RESULTS):
+                self._bind(key, _ABSENT)
+        elif setting is None or setting == Setting():
+            if key in self._replaced:
+                self._bind(key, self._replaced[key])
+                del self._replaced[key]
+        elif setting.failure:
+            if setting.checksum is None or setting.checksum != _checksum(key, sees_handles=False):
+                self._missing[key] = setting.failure
+        elif setting.checksum is None or setting.checksum != self._imported[module].get(key) or key in self._replaced:
+            self._take(key, setting)
+
+    def _take(self, key: str, setting: Setting) -> None:
         try:
+            if setting.origin:
+                value = getattr(*_unpack.owner_of(setting.origin))
+            else:
+                definitions = pickle.loads(setting.definitions)
+                self._arriving[key] = definitions[key]
+                value = _unpack.value_of(key, definitions)
+            if value is True and _own(key) is False and _setters(key):
+                self._missing[key] = "it may say that the caller's process is initialised"
+            elif value is not _own(key):
+                self._bind(key, value)
+                self._given[key] = setting.checksum
+        except Exception as error:
+            self._missing[key] = f"it could not be unpickled ({error!r})"
+        finally:
+            self._arriving.pop(key, None)
+
+    def _withhold(self, key: str, reason: str) -> None:
+        is_set_here = _checksum(key) != self._given.get(key, self._imported[key.partition(":")[0]].get(key))
+        if not is_set_here and not self._is_set_on_first_use(key):
+            # Of a cache or of defaults, the function is withheld.
+            for part in (f".{_caches.RESULTS}", ".__defaults__", ".__kwdefaults__"):
+                key = key.partition(part)[0]
+            self._bind(key, _Withheld(key, reason))
+
+    def _is_set_on_first_use(self, key: str) -> bool:
+        """Whether a task will set this flag or handle as the caller did: only its setters use it, and they use no setting."""
+        setters = _setters(key)
+        is_flag = _own(key) is False
+        if not setters or setters != _users(key) or not is_flag and _own(key) is not None:
+            return False
+        settings = {other.partition(":")[2].rpartition(".")[2] for other in self._replaced}
+        if is_flag:
+            return all(settings.isdisjoint(code.co_names) for code in setters)
+        return all(not code.co_argcount and not code.co_kwonlyargcount for code in setters)
+
+    def _bind(self, key: str, value: Any) -> None:
+        with suppress(AttributeError):  # Its owner may have been deleted or replaced.
             owner, name = _unpack.owner_of(key)
-            if replaced is not _ABSENT:
-                setattr(owner, name, replaced)
-            elif name in vars(owner):
+            if name == _caches.RESULTS:
+                return _caches.fill(owner, value)
+            self._replaced.setdefault(key, _own(key))
+            _unpack.functions.clear()
+            if value is _ABSENT:
                 delattr(owner, name)
-        except AttributeError:  # Its owner has been replaced too.
-            pass
-        _unpack.functions.clear()
+            else:
+                setattr(owner, name, value)
+            # `singledispatch` remembers what it has found in its table.
+            if ".__closure__" in key:
+                _own(key.partition(".__closure__")[0])._clear_cache()
 
-    def _warn(self, key: str, reason: str) -> None:
-        self._tell("warning", f"{key.replace(':', '.')} differs between the caller and its tasks: {reason}")
 
-
-def _checksum(key: str) -> Any:
-    from ._own_modules import Fingerprint
-
+def _own(key: str) -> Any:
     try:
-        return Fingerprint(getattr(*_unpack.owner_of(key))).checksum
-    except AttributeError:
-        return None
+        owner, name = _unpack.owner_of(key)
+    except (AttributeError, RuntimeError):
+        return _ABSENT
+    return vars(owner).get(name, _ABSENT) if isinstance(owner, (type, types.ModuleType)) else getattr(owner, name, _ABSENT)
+
+
+def _checksum(key: str, sees_handles: bool = True) -> Any:
+    from ._own_modules import checksum_of
+
+    value = _own(key)
+    return None if value is _ABSENT else checksum_of(value, sees_handles)
+
+
+def _users(key: str) -> List[types.CodeType]:
+    """The functions of the attribute's module that name it."""
+    module, _, path = key.partition(":")
+    functions = [it for it in gc.get_objects() if type(it) is types.FunctionType and it.__globals__ is vars(sys.modules[module])]
+    return [it.__code__ for it in functions if path.rpartition(".")[2] in it.__code__.co_names]
+
+
+def _setters(key: str) -> List[types.CodeType]:
+    """Those of them that test it, and then assign it. They set a flag to True, and to nothing else."""
+    import dis
+
+    name = key.partition(":")[2].rpartition(".")[2]
+    setters = []
+    for code in _users(key):
+        ops = list(dis.get_instructions(code))
+        uses = [at for at, op in enumerate(ops) if op.opcode in dis.hasname and op.argval == name]
+        stores = [at for at in uses if ops[at].opname.startswith("STORE")]
+        # The owner of an attribute is loaded between the value and the store.
+        sets_true = all(any(op.argval is True for op in ops[at - 2 : at]) for at in stores)
+        if stores and uses[0] < stores[0] and (sets_true or _own(key) is not False):
+            setters.append(code)
+    return setters

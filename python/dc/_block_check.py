@@ -1,4 +1,4 @@
-"""Notices a function of `map_blocks` whose values depend on the block, such as a stencil without a halo.
+"""Refuses a function of `map_blocks` whose values depend on the block, such as a stencil without a halo.
 
 A few cells from within a block are computed again as a block of their own, at whose edge they then lie. Where blocks are too
 small for that, a corner is computed again among its neighbours. The second values are never used.
@@ -13,7 +13,7 @@ from typing import Any, Optional, Tuple
 
 from ._block_call import BlockCaller, Call, select
 from ._block_pieces import Box
-from ._block_task import as_dataset, numpy
+from ._block_task import BlockTask, as_dataset, numpy
 
 # The file exists once the job's check is done, and has a line for each difference that was found.
 _VERDICT_FILE = "checked"
@@ -28,9 +28,13 @@ _ROUNDING = {2: 1e-2, 4: 1e-5, 8: 1e-10}
 _CANCELLATION_MAX = 1e-2
 
 
-def found_difference(directory: Path) -> str:
+def refuse_difference(directory: Path, task: BlockTask) -> None:
+    """Raises if the check has found one, in this run or in an earlier one."""
     verdict = directory / _VERDICT_FILE
-    return verdict.read_text("utf-8").partition("\n")[0] if verdict.exists() else ""
+    difference = verdict.read_text("utf-8").partition("\n")[0] if verdict.exists() else ""
+    if difference and not task.is_forced:
+        remedy = f"give a {'wider ' if any(task.halo) else ''}halo= for a stencil, and compute what needs the whole field beforehand"
+        raise ValueError(f"the function's values depend on the block, or on chance: {difference}; {remedy}; or insist with options='--force'")
 
 
 class EdgeCheck:

@@ -72,6 +72,9 @@ class BlockOptions:
     def for_dcrun(self) -> List[str]:
         return self._words
 
+    def is_forced(self) -> bool:
+        return "--force" in self._values
+
     def workers(self) -> Optional[int]:
         counts = (self._values.get(name, "") for name in ("-n", "-np", "--ntasks"))
         return next((int(count) for count in counts if count.isdecimal()), None)

@@ -10,10 +10,6 @@ from typing import List
 _FILE = "settings"
 
 
-def _warn(text: str) -> None:
-    print(f"map_blocks: {text}", file=sys.stderr)
-
-
 def write_settings(directory: Path) -> None:
     # Workers do without these modules, which would slow their start.
     from ._context import Context
@@ -27,7 +23,7 @@ def write_settings(directory: Path) -> None:
         blobs.append(Blob(len(blobs), data.tobytes()))
         return blobs[-1]
 
-    context = ModuleSettings(Globals(store, _warn)).add_to(Context([], None, {}, False, 0, 0, [], b"", {}))
+    context = ModuleSettings(Globals(store)).add_to(Context([], None, {}, False, 0, 0, [], b"", {}))
     decimals = sys.modules["decimal"].getcontext() if "decimal" in sys.modules else None
     with open(directory / _FILE, "wb") as file:
         pickle.dump((context.settings, [blob.data for blob in blobs], decimals), file, 5)
@@ -44,4 +40,4 @@ def follow_settings(directory: Path) -> None:
         from ._applying import WorkerSettings
 
         _unpack.map_blob = lambda key: bytearray(blobs[key])
-        WorkerSettings(lambda _, text: _warn(text)).follow(settings)
+        WorkerSettings().follow(settings, is_ready=True)

@@ -42,6 +42,8 @@ class BlockTask(NamedTuple):
     # The width of the halo on each of them.
     halo: Tuple[int, ...]
     periodic: Tuple[str, ...]
+    # Whether the user insists on values that depend on the block.
+    is_forced: bool = False
     # The lengths of the input's chunks on them, if blocks follow those.
     chunk: Tuple[int, ...] = ()
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
 
 from ._block_call import BlockCaller, Call, Windows
-from ._block_check import EdgeCheck
+from ._block_check import EdgeCheck, refuse_difference
 from ._block_imports import defer_dask
 from ._block_pieces import SLAB_BYTES, Box, Piece, bounding_box, box_shape, sync, whole_box
 from ._block_settings import follow_settings
@@ -121,6 +121,7 @@ def _cover(cells: Any, box: Box, steps: Sequence[int], is_divided: Callable[[Box
 
 class _Worker:
     def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._task = read_task(directory)
         grid = numpy.asarray(numpy.load(directory / "mask.npy", mmap_mode="r"))
         self._cells = grid if len(self._task.dims) == 2 else grid[0]
@@ -150,6 +151,7 @@ class _Worker:
             self._times.add(area, call.seconds, time.perf_counter() - begun - call.seconds)
             self._check.maybe_check(call, self._caller)
             del call, variables
+        refuse_difference(self._directory, self._task)
         assert result is not None
         return result
 

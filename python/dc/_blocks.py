@@ -10,13 +10,12 @@ import signal
 import sys
 import tempfile
 import threading
-import warnings
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Callable, Iterator, List, Mapping, Optional, Sequence, Set, Union
 
-from . import _block_input, _block_job, _job
-from ._block_check import found_difference
+from . import _block_input, _block_job, _changes, _job, _named_files
+from ._block_check import refuse_difference
 from ._block_mask import effective_cells
 from ._block_options import BlockOptions, Halo, Periodic
 from ._block_output import OutputFile
@@ -55,17 +54,16 @@ def map_blocks(
     dims, cells, series_mask = effective_cells(dataset, mask)
     widths = checked.halo_widths(halo, dataset, dims)
     periodic_dims = checked.periodic_dims(periodic, dataset, dims, widths)
-    task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims, widths, periodic_dims)
+    task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims, widths, periodic_dims, checked.is_forced())
     _check_files_are_in_place(dataset)
     output = None if out is None else OutputFile(Path(out), map(Path, [keep or ".", *_source_files(dataset, *task.args)]))
-    place = _temporary_directory() if keep is None else nullcontext(_kept_directory(Path(keep).absolute(), task, cells))
+    place = _temporary_directory() if keep is None else _kept_directory(Path(keep).absolute(), task, cells)
     with _deferred_termination(), place as directory:
+        refuse_difference(directory, task)
         if not (directory / "results").exists():
             _compute(directory, task, cells, checked, progress)
+            refuse_difference(directory, task)
         result = assemble(directory, task, cells, series_mask, for_file=output is not None)
-        if difference := found_difference(directory):
-            remedy = f"give a {'wider ' if any(widths) else ''}halo= for a stencil, and compute what needs the whole field beforehand"
-            warnings.warn(f"the function's values depend on the block, or on chance: {difference}; {remedy}", stacklevel=2)
         return result if output is None else output.write(result)
 
 
@@ -114,22 +112,54 @@ def _deferred_termination() -> Iterator[None]:
             signal.raise_signal(signal.SIGTERM)
 
 
-def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
-    """Makes the directory, or checks that it is of the same call."""
-    call = [task.function, task.dataset, task.args, task.kwargs, task.dims]
-    call += [getattr(task.function, "__dict__", None), numpy.atleast_2d(cells)]
-    if any(task.halo):
-        call += [task.halo, task.periodic]
-    digest = _DataDigest({}).of_code(call).hex()
+@contextmanager
+def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Path]:
+    """Refuses the blocks of another computation, and drops those of other inputs. See docs/formats/keep-format.md."""
+    layout = [task.halo, task.periodic] if any(task.halo) else []
+    attributes = getattr(task.function, "__dict__", None)
+    grid = numpy.atleast_2d(cells)
+    call = _DataDigest({}).of_code([task.function, task.dataset, task.args, task.kwargs, task.dims, attributes, grid, *layout]).hex()
+    digest = _DataDigest({})
+    function = digest.of_code([task.function, task.dims, attributes, grid, *layout]).hex()
+    _changes.check_files(digest.module_files())
+    paths = _named_files.paths_in([task.function, task.args, task.kwargs], LABELLED)
+    working_directory = os.getcwd()
+    files = _named_files.versions(paths, working_directory)
+    decimals = hashlib.sha256(_changes.current().decimals).hexdigest()
+
     directory.mkdir(parents=True, exist_ok=True)
-    file = directory / "call"
-    if not file.exists() and any(directory.iterdir()):
+    call_file = directory / "call"
+    inputs_file = directory / "inputs"
+    if not call_file.exists() and any(directory.iterdir()):
         raise FileExistsError(f"keep={directory} has other files: name a new directory")
-    if not file.exists() or not file.read_text():
-        file.write_text(digest)
-    if file.read_text() != digest:
-        raise ValueError(f"keep={directory} has blocks of another function, data or mask, or another halo: remove it, or name another")
-    return directory
+    kept_call = call_file.exists() and call_file.read_text() or call
+    kept = json.loads(inputs_file.read_text()) if inputs_file.exists() else {"function": "", "files": {}, "outputs": [], "decimals": decimals}
+    if kept_call != call and kept["function"] != function:
+        raise ValueError(f"keep={directory} has blocks of another function or mask, or another halo: remove it, or name another")
+    inputs = {path: version for path, version in files.items() if path not in kept["outputs"]}
+    if (kept_call, kept["files"], kept["decimals"]) != (call, inputs, decimals):
+        _drop_blocks(directory)
+
+    def record(outputs: Set[str]) -> None:
+        new = directory / "inputs.new"
+        new.write_text(json.dumps({"function": function, "files": inputs, "outputs": sorted(outputs), "decimals": decimals}))
+        new.replace(inputs_file)
+
+    call_file.write_text(call)
+    record(set(kept["outputs"]))
+    try:
+        yield directory
+    finally:
+        created = _named_files.versions(paths, working_directory).keys() - files.keys()
+        record(created.union(kept["outputs"]))
+
+
+def _drop_blocks(directory: Path) -> None:
+    """Other files stay, since the user may have put them there."""
+    for path in [directory / "results", directory / "checked", *directory.glob("values-*")]:
+        path.unlink(missing_ok=True)
+    if (directory / "job").exists():
+        shutil.rmtree(directory / "job")
 
 
 class _DataDigest(Digest):

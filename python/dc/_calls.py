@@ -31,6 +31,10 @@ class WorkerDied(BrokenProcessPool):
 WorkerDied.__module__ = "dc"
 
 
+class ActorCallerDied(WorkerDied):
+    """The call has called an actor, which another attempt would do again."""
+
+
 class RemoteTraceback(Exception):
     """The `__cause__` of an exception from a worker: its traceback there."""
 

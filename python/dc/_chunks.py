@@ -10,7 +10,7 @@ from concurrent.futures.process import BrokenProcessPool
 from operator import length_hint
 from typing import Any, Callable, Deque, Dict, Iterable, Iterator, NamedTuple, Optional, Protocol, Sequence, Tuple, Union
 
-from ._calls import DEATHS, Backend, Call, WorkerDied, error_of, unpack_error
+from ._calls import DEATHS, ActorCallerDied, Backend, Call, WorkerDied, error_of, unpack_error
 from ._future import Future
 from ._running import Chunk
 
@@ -174,8 +174,9 @@ class Chunks:
             self._take(start, items, *future.result())
         elif isinstance(error, (CancelledError, BrokenProcessPool)) and not isinstance(error, WorkerDied):
             self.stop(error)
-        elif len(items) == 1:
-            self._consumer.fail(start, error)
+        elif len(items) == 1 or isinstance(error, ActorCallerDied):
+            for index in range(start, start + len(items)):
+                self._consumer.fail(index, error)
         else:
             deaths += isinstance(error, WorkerDied)
             step = 1 if deaths >= DEATHS - 1 else -(-len(items) // _PARTS)

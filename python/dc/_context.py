@@ -14,13 +14,15 @@ from . import _filters
 class Setting(NamedTuple):
     """An attribute of one of the user's own modules."""
 
-    # None if the value is too large to be compared.
-    checksum: Optional[Tuple[int, int, int]]
-    # A pickle of `Definitions`. It is empty if workers keep their own value.
-    definitions: bytes
-    # Whether those have the contents of the object that an import makes, and not another object.
-    is_in_place: bool
-    is_deleted: bool = False
+    # If the value could not be pickled, this does not see the inside of its handles.
+    checksum: Optional[Tuple[int, int, int]] = None
+    # At most one of the next three is given; none, if the attribute is as the module defines it.
+    # A pickle of `Definitions`.
+    definitions: bytes = b""
+    # Why the value could not be pickled.
+    failure: str = ""
+    # The attribute of an installed module that has the value.
+    origin: str = ""
 
 
 class Context(NamedTuple):

@@ -10,7 +10,7 @@ from concurrent.futures import TimeoutError
 from typing import List, Optional, Tuple
 
 from ._backlog import WEIGHT_MAX, Backlog
-from ._calls import Call, unpack_error
+from ._calls import ActorCallerDied, Call, unpack_error
 from ._frames import MISSING, OUTCOME, RETURNED, VALUE
 from ._large import LargeResults
 from ._workers import Rank, Worker, Workers
@@ -183,7 +183,7 @@ class Dispatcher:
 
     def on_gone(self, worker: Worker, why: str) -> None:
         for call in worker.calls.values():
-            if self._workers.may_run_again(call, worker, why):
-                if call.has_called_actor:
-                    self._workers.warn(f"{call.name} runs again, and repeats its calls of actors: {why}")
+            if call.has_called_actor:
+                call.fail(ActorCallerDied(f"{call.name or 'the call'}: {why}; it has called an actor, and so is not run again"))
+            elif self._workers.may_run_again(call, worker, why):
                 self._put_back(call)

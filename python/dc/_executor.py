@@ -8,7 +8,6 @@ import inspect
 import math
 import numbers
 import os
-import sys
 import shlex
 import time
 import weakref
@@ -21,10 +20,12 @@ from typing import Any, Callable, Dict, Iterable, Iterator, Optional, Sequence, 
 from . import _future
 from ._calls import CREATE, METHOD, STOP, Backend, Call, hubs
 from ._chunks import ChunkOptions, name_of
+from ._globals import Dependencies
 from ._hub import Hub
 from ._map import Map
 from ._pack import main_globals
 from ._unpack import definitions_of
+from ._watch import is_named
 
 T = TypeVar("T")
 K = TypeVar("K")
@@ -242,7 +243,9 @@ class Executor(concurrent.futures.Executor):
         call = _actor_call(backend, name_of(cls), name, CREATE)
         packed = backend.pack_function(cls)
         backend.submit(call, packed, args, kwargs)
-        return Actor(self._token, name, definitions_of(packed[0]))
+        # An actor keeps its code, and in a task no global changes for it.
+        data = [used for used in definitions_of(packed[0]) if not is_named(main_globals().get(used))]
+        return Actor(self._token, name, {} if self._hub is None else self._hub.watch(data))
 
     def stop_actor(self, actor: Actor) -> Future[None]:
         """Frees the object after the calls that were made so far."""
@@ -278,18 +281,12 @@ class Executor(concurrent.futures.Executor):
 class Actor:
     """An object in a process of its own. `actor.method(...)` returns a future; calls run one at a time, in order. Tasks may use it too."""
 
-    def __init__(self, token: str, name: str, global_names: Iterable[str] = ()) -> None:
+    def __init__(self, token: str, name: str, used: Optional[Dict[str, Dependencies]] = None) -> None:
         self._dc_token, self._dc_name = token, name
-        self._dc_globals = {used: main_globals().get(used) for used in global_names}
+        self._dc_globals = used or {}
 
     def __reduce__(self) -> Any:
         return Actor, (self._dc_token, self._dc_name)
-
-    def _dc_warn_of_new_globals(self) -> None:
-        for name, value in list(self._dc_globals.items()):
-            if main_globals().get(name, value) is not value:
-                self._dc_globals.pop(name, None)
-                print(f"dc: an actor keeps the global {name!r} as it was at its start: pass the new value to a method", file=sys.stderr)
 
     def __getattr__(self, method: str) -> Callable[..., Future[Any]]:
         if method.startswith(("__", "_dc_", "_repr_", "_ipython_")):
@@ -297,7 +294,9 @@ class Actor:
 
         def call(*args: Any, **kwargs: Any) -> Future[Any]:
             backend = _backend(self._dc_token)
-            self._dc_warn_of_new_globals()
+            for name, known in self._dc_globals.items():
+                if not known.holds():
+                    raise RuntimeError(f"the global {name!r} has changed since this actor got it: pass the value to a method, or make a new actor")
             return _submit(backend, _actor_call(backend, method, self._dc_name, METHOD), method, args, kwargs)
 
         return call

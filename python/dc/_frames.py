@@ -6,7 +6,7 @@ function, that function, and the packed arguments. An answer is `OUTCOME` and a 
 A note is a pickled tuple whose first element names it:
 
     to the caller   hello ready broken log cut                       _hub.py
-                    print warning                                    _output.py
+                    print                                            _output.py
                     done                                             _dispatcher.py
                     piece discard                                    _large.py
                     locate read holds released                       _blobs.py

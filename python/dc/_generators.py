@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import sys
 from typing import Any
@@ -30,6 +31,7 @@ def reduce(generator: Any, is_global: bool) -> Any:
     return NotImplemented
 
 
+@functools.lru_cache(maxsize=16)
 def _is_unseeded_twister(state: Any) -> bool:
     """Undoes the seeding of an unused Mersenne Twister. A user's seed has a few words, which repeat; the system's has 624."""
 

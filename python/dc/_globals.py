@@ -12,12 +12,13 @@ import sys
 import threading
 import types
 from concurrent.futures import Future
-from typing import Any, Callable, Dict, Iterable, Iterator, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, Dict, Iterable, Iterator, List, NamedTuple, Optional, Set, Tuple, Union
 
 from . import _pack, _unpack, _views
 from ._frames import PIECE
 from ._pack import Blob, Packed, Pickled, Store, main_globals
 from ._unpack import ENVELOPE, Definitions, Reference
+from ._own_files import is_handle
 from ._watch import SCALARS, Watch, is_immutable_type, is_named
 
 # A longer pickle of a global is a blob, and so not a part of each call.
@@ -26,6 +27,7 @@ _INLINE_BYTES_MAX = 1 << 12
 _OUTDATED_PARTS_MAX = 32
 _FUNCTIONS_MAX = 64
 _ABSENT = object()
+_NEVER_PICKLED = (types.BuiltinMethodType, types.GeneratorType)
 
 
 def is_imported(value: Any) -> bool:
@@ -50,7 +52,8 @@ class _Place(NamedTuple):
     """Where workers have an object, which is kept here so that no other gets its id."""
 
     part: _Part
-    position: int
+    # A position in the memo of the part's pickle; or the attribute of a module that workers may have from their own imports.
+    position: Union[int, str]
     value: Any
 
 
@@ -69,10 +72,31 @@ class _Global:
         self.names: List[str] = []
         self.missing_modules: Set[str] = set()
         self.has_script_objects = False
-        self.arrays_by_owner: Dict[int, List[Any]] = {}
+        # The attributes of modules that it refers to, with the parts that they had.
+        self.attributes: Dict[str, _Part] = {}
+        # Its arrays by the ids of their bases, and the ids of those arrays that are pickled as views.
+        self.arrays: Dict[int, List[Any]] = {}
+        self.views: Set[int] = set()
+        # The bases of those views, and the ids of a module's read-only arrays.
+        self.bases: List[Any] = []
+        self.constants: Set[int] = set()
+
+    def begin_watch(self) -> None:
+        """After pickling, which adds attributes to classes."""
+        unwatched = self.views | self.constants
+        self.watch = Watch()
+        self.watch.add([self.value, *self.bases], lambda value: id(value) in unwatched or is_imported(value))
 
     def parts(self) -> List[_Part]:
         return [] if self.part is None else [self.part, *self.part.ancestors]
+
+
+class PackedSetting(NamedTuple):
+    # This is the same object for as long as the value is unchanged.
+    version: object
+    definitions: bytes
+    blobs: List[Blob]
+    failure: str
 
 
 class Dependencies:
@@ -82,19 +106,23 @@ class Dependencies:
         self.watch = Watch()
         self._store = store
         self._main = main_globals()
-        self._bindings = [(name, _ABSENT if known is None else known.value) for name, known in needed.items()]
+        self._bindings = [(name, _ABSENT if known is None else known.value) for name, known in needed.items() if ":" not in name]
         self._with_opaque = [known for known in needed.values() if known is not None and known.watch.opaque]
         for known in filter(None, needed.values()):
             self.watch.include(known.watch)
 
     def holds(self) -> bool:
         for name, value in self._bindings:
-            if self._main.get(name, _ABSENT) is not value:
+            if self._main.get(name, _ABSENT) is not value and not _is_same_scalar(self._main.get(name, _ABSENT), value):
                 return False
         for known in self._with_opaque:
             if not _has_same_opaque(known, self._store):
                 return False
         return self.watch.holds()
+
+
+def _is_same_scalar(value: Any, other: Any) -> bool:
+    return type(value) in SCALARS and type(value) is type(other) and pickle.dumps(value) == pickle.dumps(other)
 
 
 def _opaque_state(known: _Global, store: Store) -> Optional[Packed]:
@@ -142,15 +170,13 @@ def _shareable(pickled: Pickled) -> Dict[int, Tuple[int, Any]]:
 class Globals:
     """Packs values with the globals that they need. It is for any thread."""
 
-    def __init__(self, store: Store, warn: Callable[[str], None]) -> None:
-        self.warn = warn
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._lock = threading.RLock()
         self._numbers = itertools.count()
         # By name. The names of settings of modules have a colon.
         self._known: Dict[str, _Global] = {}
         self._settings: Dict[str, Any] = {}
-        self._module_objects: Dict[int, Reference] = {}
         # During one packing: which globals have been compared and with what outcome, and which are being pickled.
         self._is_unchanged: Dict[str, bool] = {}
         self._begun: Set[str] = set()
@@ -164,13 +190,6 @@ class Globals:
             self._known.clear()
             self._functions.clear()
             self._settings.clear()
-
-    def refer_to_modules(self, objects: Dict[int, Reference]) -> None:
-        """Names, by their ids, the objects that workers have as attributes of modules."""
-        with self._lock:
-            withdrawn = {key for key, reference in self._module_objects.items() if objects.get(key) != reference}
-            self._module_objects = objects
-            self._forget([name for name, known in self._known.items() if not withdrawn.isdisjoint(known.places)])
 
     def pack(self, value: Any, futures: Optional[List[Future[Any]]] = None, limit: int = PIECE, shares: bool = True) -> Packed:
         """Unless it `shares` objects with the globals, the value can be unpacked without them."""
@@ -210,15 +229,26 @@ class Globals:
             dependencies.watch.include(watch)
             self._functions[id(function)] = function, dependencies, packed
 
-    def pack_setting(self, name: str, value: Any) -> Tuple[Packed, Optional[Dependencies]]:
-        """Packs the definitions of an attribute of a module, and of the globals that it depends on, if there are any."""
+    def pack_settings(self, values: Dict[str, Any]) -> Tuple[Dict[str, PackedSetting], Dependencies]:
+        """Takes all attributes of the user's modules, and packs each with the globals that it depends on."""
         with self._lock:
             self._begin()
-            self._settings[name] = value
-            needed = self._needed([name])
-            definitions, blobs = _definitions(needed)
-            del needed[name]
-            return (pickle.dumps(definitions, 5), tuple(blobs)), Dependencies(needed, self._store) if needed else None
+            self._forget([name for name in self._settings.keys() - values.keys() if name in self._known])
+            self._settings = values
+            dependencies = Dependencies(self._needed(list(values)), self._store)
+            packed = {}
+            for name in values:
+                definitions, blobs = _definitions(self._needed([name]))
+                known = self._known[name]
+                packed[name] = PackedSetting(known.part or known, b"" if known.failure else pickle.dumps(definitions, 5), blobs, known.failure)
+            return packed, dependencies
+
+    def watch(self, names: List[str]) -> Dict[str, Dependencies]:
+        """What these globals are at this moment."""
+        with self._lock:
+            self._begin()
+            needed = self._needed(names)
+            return {name: Dependencies({name: known}, self._store) for name, known in needed.items() if known and known.part}
 
     def _pack(
         self, value: Any, futures: Optional[List[Future[Any]]], limit: int, shares: bool
@@ -245,11 +275,8 @@ class Globals:
             for key in captured.keys() & known.places.keys():
                 place = known.places[key]
                 if not is_named(place.value):
-                    references[key] = self._reference(place)
+                    references[key] = place.part.number, place.position
         return references
-
-    def _reference(self, place: _Place) -> Reference:
-        return self._module_objects.get(id(place.value)) or (place.part.number, place.position)
 
     def _begin(self) -> None:
         self._is_unchanged = {}
@@ -274,6 +301,9 @@ class Globals:
             if known is None or known.value is not self._value(name):
                 return False
             self._is_unchanged[name] = known.watch.holds() and _has_same_opaque(known, self._store)
+            for attribute, part in known.attributes.items():
+                if attribute not in self._known or self._known[attribute].part is not part or not self._holds(attribute):
+                    self._is_unchanged[name] = False
         return self._is_unchanged[name]
 
     def _needed(self, names: List[str]) -> Dict[str, Optional[_Global]]:
@@ -305,12 +335,15 @@ class Globals:
         known = _Global(value)
         self._begun.add(name)
         try:
+            if "numpy" in sys.modules:
+                self._choose_views(name, known)
             self._pickle(name, known)
         except Exception as error:
             # This is no error yet: the initializer may give workers a value of their own, such as a connection.
-            subject = "it" if ":" in name else f"the global {name!r}"
-            known.failure = f"{subject} could not be pickled: {error}"
-            known.watch.add([value], is_imported)
+            known.failure = f"it could not be pickled ({error})" if ":" in name else f"the global {name!r} could not be pickled: {error}"
+            known.begin_watch()
+            # Handles would be pickled in vain at each call.
+            known.watch.opaque = [it for it in known.watch.opaque if type(it) not in _NEVER_PICKLED and not is_handle(it)]
             known.opaque = _opaque_state(known, self._store)
         finally:
             self._begun.remove(name)
@@ -321,25 +354,28 @@ class Globals:
         self._is_unchanged[name] = True
         if is_new and ":" not in name:
             self._forget([other for other in self._known.keys() - main_globals().keys() if ":" not in other])
-        if ":" not in name:
-            known.arrays_by_owner = _views.by_owner(known.watch.arrays())
-            self._warn_of_views(known)
         return known
 
-    def _warn_of_views(self, new: _Global) -> None:
-        groups: Dict[int, List[Tuple[str, Any]]] = {}
-        for name, known in self._known.items() if new.arrays_by_owner else ():
-            if known.value is self._value(name):
-                for owner in known.arrays_by_owner.keys() & new.arrays_by_owner.keys():
-                    groups.setdefault(owner, []).extend((name, array) for array in known.arrays_by_owner[owner])
-        for group in groups.values():
-            for pair in _views.overlaps(group):
-                names = " and ".join(map(repr, sorted(set(pair))))
-                self.warn(f"arrays in {names} share memory, but tasks get separate copies: if a task writes to one, take the view in the task")
+    def _choose_views(self, name: str, known: _Global) -> None:
+        """Arrays inside a DataFrame, which copies on write, are never pickled as views."""
+        walk = Watch()
+        walk.add([known.value], is_imported)
+        for array in walk.arrays():
+            known.arrays.setdefault(id(_views.base_of(array)), []).append(array)
+        for key, arrays in known.arrays.items():
+            base = _views.base_of(arrays[0])
+            others = {other: it for other, it in self._known.items() if key in it.arrays and other != name and it.value is self._value(other)}
+            if _views.must_travel(base, [*arrays, *(array for it in others.values() for array in it.arrays[key])]):
+                known.bases.append(base)
+                known.views.update(_views.views_among(arrays, base))
+                self._forget([other for other, it in others.items() if ":" not in other and _views.views_among(it.arrays[key], base) - it.views])
+            elif ":" in name and not base.flags.writeable:
+                known.constants.update(map(id, arrays))
+                known.views.update(id(array) for array in arrays if _views.is_mapped(array))
 
     def _pickle(self, name: str, known: _Global) -> None:
         value = known.value
-        pickled = Pickled(value, self._store, pickle_limit=_INLINE_BYTES_MAX, by_value=True)
+        pickled = Pickled(value, self._store, pickle_limit=_INLINE_BYTES_MAX, by_value=True, views=known.views)
         objects = {} if type(value) in SCALARS - {str} else _shareable(pickled)
         # A class gets a part of its own, so that it does not keep that of its first instance alive.
         for other in pickled.names:
@@ -348,19 +384,20 @@ class Globals:
         known.names = list(pickled.names)
         known.missing_modules = pickled.missing_modules
         known.has_script_objects = any(type(member).__module__ == "__main__" for _, member in objects.values())
-        known.watch.add([value], is_imported)
+        known.begin_watch()
         if known.watch.opaque:
             known.opaque = _state_of(pickled) if known.watch.opaque[0] is value else _opaque_state(known, self._store)
 
-        of_modules = {key: entry for key, entry in objects.items() if key in self._module_objects}
-        borrowed = self._borrowed(name, objects.keys() - self._module_objects.keys())
-        if borrowed or of_modules:
-            references = {key: self._reference(place) for key, place in borrowed.items()}
-            references.update({key: self._module_objects[key] for key in of_modules})
-            pickled = Pickled(value, self._store, pickle_limit=_INLINE_BYTES_MAX, by_value=True, references=references)
-            objects = {**_shareable(pickled), **of_modules}
-        part = self._part(name, pickled, {place.part for place in borrowed.values()})
+        borrowed = self._borrowed(name, set(objects))
+        if borrowed:
+            references: Dict[int, Reference] = {key: (place.part.number, place.position) for key, place in borrowed.items()}
+            pickled = Pickled(value, self._store, pickle_limit=_INLINE_BYTES_MAX, by_value=True, references=references, views=known.views)
+            objects = _shareable(pickled)
+        known.attributes = {place.position: place.part for place in borrowed.values() if isinstance(place.position, str)}
+        part = self._part(name, pickled, {place.part for place in borrowed.values() if isinstance(place.position, int)})
         known.places = {key: _Place(part, *entry) for key, entry in objects.items()}
+        if ":" in name and id(value) in objects and not is_named(value) and type(value) not in (str, tuple, frozenset):
+            known.places[id(value)] = _Place(part, name, value)
         known.places.update(borrowed)
         known.part = part
         known.names += sorted({used for ancestor in part.ancestors for used in ancestor.names})

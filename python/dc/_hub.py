@@ -24,7 +24,7 @@ from ._context import Context
 from ._dispatcher import Dispatcher
 from ._elastic import RankLimit
 from ._frames import CALL, GONE, NOTE, PIECE, RANKS, STARTED
-from ._globals import Globals
+from ._globals import Dependencies, Globals
 from ._large import LargeResults
 from ._output import TaskOutput
 from ._pack import Packed
@@ -70,7 +70,7 @@ class Hub(Backend):
         self._outbox = _frames.Outbox()
         self._blobs = Blobs(self._outbox.tell, self.soon)
         self._output = TaskOutput(lambda error: self._break(BrokenProcessPool(f"cannot write the output of a task: {error}"), error))
-        self._globals = Globals(self._blobs.store, self._output.warn)
+        self._globals = Globals(self._blobs.store)
         self._settings = ModuleSettings(self._globals)
         self._initializer = Call("initializer", self._settings.add_to(_changes.watch(_on_interrupt)))
         if initializer is not None:
@@ -116,6 +116,9 @@ class Hub(Backend):
 
     def pack_function(self, function: Any) -> Packed:
         return self._globals.pack_function(function)
+
+    def watch(self, names: List[str]) -> Dict[str, Dependencies]:
+        return self._globals.watch(names)
 
     def context(self) -> Context:
         return self._settings.add_to(_changes.current())

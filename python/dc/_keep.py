@@ -1,4 +1,4 @@
-"""`map(keep=FILE)`: results in an SQLite file, by function, position and arguments."""
+"""`map(keep=FILE)`: results in an SQLite file, by function, position and arguments. See docs/formats/keep-format.md."""
 
 from __future__ import annotations
 
@@ -14,23 +14,26 @@ import sys
 import threading
 import types
 import warnings
+from collections import Counter
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Dict, List, Optional, Sequence, Set, Tuple
 
-from . import _changes, _pack, _proxies, _unpack
+from . import _caches, _changes, _named_files, _pack, _proxies, _thread_values, _unpack
 from ._calls import Backend
 from ._chunks import name_of
 from ._map import Results
 from ._own_files import is_users
 from ._running import pack_result
+from ._watch import LRU_CACHE, is_lazy
 
 _APPLICATION = int.from_bytes(b"dcKp", "big")
 _VERSION = 1
 _TABLE = """CREATE TABLE IF NOT EXISTS results (
     name TEXT, function BLOB, position INTEGER, arguments BLOB, value BLOB, PRIMARY KEY (name, function, position))"""
+_OUTPUTS_TABLE = "CREATE TABLE IF NOT EXISTS outputs (function BLOB, path BLOB, PRIMARY KEY (function, path))"
 _UNPICKLED = {"_thread", "socket", "sqlite3", *_proxies.MODULES}
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
 
@@ -70,7 +73,7 @@ class _ReleasedDigest(pickle.Pickler):
             return [obj.fget if kind is property else obj.__func__]
         if kind is types.FunctionType or (isinstance(obj, type) and obj.__module__ == "__main__"):
             return self._definition(obj)
-        return [obj.__wrapped__] if isinstance(obj, _pack.LRU_CACHE) else None
+        return [obj.__wrapped__] if isinstance(obj, LRU_CACHE) else None
 
     def _definition(self, obj: Any) -> List[Any]:
         is_new = id(obj) not in self._seen
@@ -141,6 +144,13 @@ class Digest(_ReleasedDigest):
             return "executor"
         if kind is functools.cached_property:
             return [obj.func]
+        if is_lazy(obj):
+            return [obj.resolve()]
+        if kind is LRU_CACHE and (obj.__module__ == "__main__" or is_users(getattr(sys.modules.get(obj.__module__), "__file__", None))):
+            return [obj.__wrapped__, *(entry[1:] for entry in _caches.results(obj))]
+        of_thread = _thread_values.reduce(obj)
+        if of_thread is not NotImplemented:
+            return [kind.__name__, *(self._lenient(part) for part in of_thread[1:] if part)]
         if isinstance(obj, io.IOBase) and not isinstance(obj, (io.BytesIO, io.StringIO)) or kind.__module__ in _UNPICKLED:
             # What stands beside a file or a lock still counts.
             return [kind.__name__]
@@ -157,7 +167,10 @@ class Digest(_ReleasedDigest):
         is_script = obj.__globals__ is _pack.main_globals()
         if not is_script and not is_users(obj.__globals__.get("__file__")):
             return super()._parts(obj)
-        used = () if is_script else _pack.names_in(obj.__code__)[0]
+        _pack.import_lazy_globals(obj)
+        used = _pack.names_in(obj.__code__)[0]
+        in_texts = [name for name in _pack.names_in_texts(obj.__code__) if name in obj.__globals__ and name not in used]
+        used = (*(() if is_script else used), *in_texts)
         values = [obj.__dict__, *map(obj.__globals__.get, used)]
         return [super()._parts(obj), [self._lenient(value) for value in values]]
 
@@ -195,7 +208,18 @@ class Keep:
             inputs.append(decimals)
         self._key = name_of(function), digest.of_code(inputs)
         _changes.check_files(digest.module_files())
+        # The digests of the first releases leave these out, and so cannot show that they are unchanged.
+        self._can_migrate = not initializer and not decimals and not any(map(is_users, digest.module_files().values()))
         self._arguments: List[bytes] = []
+        self._directory = os.getcwd()
+        # What may be names of files: for all items, and for each.
+        self._common_paths = _named_files.paths_in([function, initializer])
+        self._paths: List[Set[str]] = []
+        # The files that existed when the map began, and those that an earlier run of it has created.
+        self._before: Dict[str, str] = {}
+        self._outputs: Set[str] = set()
+        # Those of the former that several items name.
+        self._shared: Dict[str, str] = {}
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
 
     def _migrate(self, file: sqlite3.Connection, items: Sequence[Any]) -> None:
@@ -207,6 +231,14 @@ class Keep:
                 update = "UPDATE OR REPLACE results SET function = ?, arguments = ? WHERE name = ? AND function = ? AND position = ?"
                 file.execute(update, (self._key[1], self._arguments[at], *released, at))
         file.commit()
+
+    def _versions(self, paths: Set[str]) -> Dict[str, str]:
+        return _named_files.versions(paths - self._outputs, self._directory)
+
+    def _inputs(self, position: int, versions: Dict[str, str]) -> bytes:
+        """The digest of an item's arguments, followed by that of the files that they name, if there are any."""
+        files = [(path, versions[path]) for path in sorted(self._paths[position]) if path in versions]
+        return self._arguments[position] + (hashlib.sha256(ascii(files).encode()).digest()[:16] if files else b"")
 
     def _connect(self) -> sqlite3.Connection:
         file = sqlite3.connect(self._path, timeout=60)
@@ -228,13 +260,18 @@ class Keep:
     def load(self, items: Sequence[Any], results: Results) -> List[int]:
         """Puts the stored results; returns the positions of the others."""
         self._arguments = [Digest({}).of_code(item) for item in items]
+        self._paths = [_named_files.paths_in(item) | self._common_paths for item in items]
         kept = {}
         try:
             with closing(self._connect()) as file:
-                self._migrate(file, items)
+                if self._can_migrate:
+                    self._migrate(file, items)
+                file.execute(_OUTPUTS_TABLE)
+                self._outputs = {os.fsdecode(path) for (path,) in file.execute("SELECT path FROM outputs WHERE function = ?", self._key[1:])}
+                self._before = self._versions(set().union(*self._paths))
                 query = "SELECT position, arguments, value FROM results WHERE name = ? AND function = ?"
                 for position, arguments, value in file.execute(query, self._key):
-                    if position < len(items) and arguments == self._arguments[position]:
+                    if position < len(items) and arguments == self._inputs(position, self._before):
                         with suppress(Exception):  # A result whose class is gone, for example, is recomputed.
                             kept[position] = _unpack.unpack(value)
                 query = "SELECT count(*) FROM results WHERE name = ?"
@@ -242,8 +279,10 @@ class Keep:
         except sqlite3.Error as error:
             raise self._failure(error) from None
         if others and items:
-            changed = f"{self._key[0]}, a value that it uses, the initializer or the arguments have changed"
+            changed = f"{self._key[0]}, a value that it uses, the initializer, the arguments or their files have changed"
             warnings.warn(f"{others} results in {self._path} are not used: {changed}", RuntimeWarning, stacklevel=4)
+        counts = Counter(path for paths in self._paths for path in paths)
+        self._shared = {path: version for path, version in self._before.items() if counts[path] > 1}
         results.put(list(kept), list(kept.values()))
         return [position for position in range(len(items)) if position not in kept]
 
@@ -266,8 +305,16 @@ class Keep:
                     batch = [self._queue.get()]
                     batch += [self._queue.get() for _ in range(self._queue.qsize())]
                     pairs = [pair for chunk in batch if chunk is not None for pair in zip(*chunk)]
-                    rows = ((*self._key, at, self._arguments[at], pack_result(value)) for at, value in pairs)
+                    versions = self._versions(set().union(*(self._paths[at] for at, _ in pairs)))
+                    created = versions.keys() - self._before.keys()
+                    self._outputs |= created
+                    for path in created:
+                        del versions[path]
+                    # An item may have written a file of its own. One that several name counts as it was when the map began.
+                    versions.update(self._shared)
+                    rows = ((*self._key, at, self._inputs(at, versions), pack_result(value)) for at, value in pairs)
                     with file:
+                        file.executemany("INSERT OR IGNORE INTO outputs VALUES (?, ?)", [(self._key[1], os.fsencode(path)) for path in created])
                         file.executemany("INSERT OR REPLACE INTO results VALUES (?, ?, ?, ?, ?)", rows)
                     results.put([at for at, _ in pairs], [value for _, value in pairs])
         except Exception as error:

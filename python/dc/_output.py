@@ -18,9 +18,6 @@ class TaskOutput:
     def on_print(self, worker: int, data: bytes) -> None:
         self._write(sys.stdout, self._decode(worker, data))
 
-    def on_warning(self, worker: int, text: str) -> None:
-        self.warn(text)
-
     def on_gone(self, worker: int) -> None:
         self._decoders.pop(worker, None)
 

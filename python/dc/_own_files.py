@@ -1,9 +1,12 @@
-"""Tells the files of the user's own modules from those of Python and of installed packages."""
+"""Tells the user's own modules and objects from those of Python and of installed packages."""
 
 from __future__ import annotations
 
 import functools
 import os
+import pickle
+import sys
+import types
 from contextlib import suppress
 from typing import Any, Set
 
@@ -22,6 +25,19 @@ def is_own_source(module: str, file: Any) -> bool:
     depth = module.count(".") + 1 + file.endswith("/__init__.py")
     directory, *steps = file.rsplit("/", depth)
     return "/".join(steps) not in _installed_files(directory)
+
+
+def is_handle(value: Any) -> bool:
+    """Whether this is an object of an installed class that cannot be pickled, such as a connection or a library."""
+    module = type(value).__module__
+    file = getattr(sys.modules.get(module), "__file__", None)
+    if module in ("builtins", "collections", "types", "functools", "__main__") or is_own_source(module, file):
+        return False
+    try:
+        pickle.Pickler(types.SimpleNamespace(write=id), 5).dump(value)
+    except Exception:
+        return True
+    return False
 
 
 @functools.lru_cache(maxsize=None)

@@ -1,113 +1,130 @@
-"""The user's own modules: which of their attributes are settings, and whether two processes have the same."""
+"""The user's own modules: what their attributes are, and whether two processes have the same."""
 
 from __future__ import annotations
 
 import copyreg
 import enum
 import gc
+import io
 import pickle
 import sys
 import types
 import zlib
-from typing import Any, Dict, Iterator, List, Optional, Tuple
+from contextlib import suppress
+from typing import Any, Dict, List, Optional, Tuple
 
-from . import _generators
-from ._watch import LRU_CACHE, is_transparent_type
+from . import _caches, _generators, _thread_values, _views
+from ._own_files import is_handle
+from ._watch import LRU_CACHE, is_lazy, is_transparent_type, namespace_of
 
+# This stands for a function, a class or an import that is as the module's text makes it.
+DEFINED = object()
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
-# Larger values are not compared, because each process would have to read them at its start.
-_OBJECTS_MAX = 200_000
-_BYTES_MAX = 16 << 20
-_SMALL_OBJECTS_MAX = 1000
-_SMALL_BYTES_MAX = 32 << 10
 
 
-def attributes_of(module: types.ModuleType) -> Tuple[Dict[str, Any], Tuple[Any, ...]]:
-    """The data of a module and of its classes and functions, by names as in `Reference`; and the module and those classes."""
-    found: Dict[str, Any] = {}
-    owners: List[Any] = [module]
-    for owner in owners:  # The list grows meanwhile.
-        prefix = "" if owner is module else f"{owner.__qualname__}."
+class Attributes:
+    """The data of a module and of its classes and functions."""
+
+    def __init__(self, module: types.ModuleType) -> None:
+        self._module = module
+        # By paths as in `_unpack.owner_of`.
+        self.values: Dict[str, Any] = {}
+        # The dicts and cells that hold the values, and the cached functions.
+        self.holders: List[Any] = []
+        self.caches: List[Any] = []
+        self._seen = {id(module)}
+        self._add_members(module, "")
+
+    def _add_members(self, owner: Any, prefix: str) -> None:
+        self.holders.append(namespace_of(owner))
         for name, value in list(vars(owner).items()):
-            path = f"{prefix}{name}"
-            key = f"{module.__name__}:{path}"
-            kind = type(value)
-            if kind is types.FunctionType and value.__globals__ is vars(sys.modules["__main__"]):
-                found[key] = value
-            elif kind is types.FunctionType and (value.__module__, value.__qualname__) == (module.__name__, path):
-                found.update(_function_data(key, value))
-            elif name.startswith(("__", "_abc_", "@")):
-                continue
-            elif issubclass(kind, type) and (value.__module__, value.__qualname__) == (module.__name__, path):
-                if not issubclass(value, enum.Enum):
-                    owners.append(value)
-            elif issubclass(kind, types.ModuleType):
-                if name not in sys.modules and f"{module.__name__}.{name}" not in sys.modules:
-                    found[key] = value
-            elif owner is module or not hasattr(kind, "__get__") or kind in (types.FunctionType, staticmethod, classmethod, property):
-                found[key] = value
-    return found, tuple(owners)
+            is_function = type(value) in (types.FunctionType, staticmethod, classmethod, property, LRU_CACHE)
+            is_descriptor = isinstance(owner, type) and hasattr(type(value), "__get__")
+            if is_function or not (is_descriptor or name.startswith(("__", "_abc_", "@"))):
+                self._add(prefix + name, value)
+
+    def _add(self, path: str, value: Any) -> None:
+        key = f"{self._module.__name__}:{path}"
+        kind = type(value)
+        is_import = issubclass(kind, types.ModuleType) and (path in sys.modules or key.replace(":", ".") in sys.modules)
+        if is_import or is_lazy(value):
+            self.values[key] = DEFINED
+        elif not self._is_defined_here(path, value):
+            self.values[key] = value
+        else:
+            self.values[key] = DEFINED
+            if id(value) not in self._seen:
+                self._seen.add(id(value))
+                self._add_parts(path, value)
+
+    def _is_defined_here(self, path: str, value: Any) -> bool:
+        kind: Any = type(value)
+        if kind in (staticmethod, classmethod, property):
+            return self._is_defined_here(path, value.fget if kind is property else value.__func__)
+        if kind is types.FunctionType and value.__globals__ is vars(sys.modules["__main__"]) or not callable(value):
+            return False
+        # A decorator's object with attributes of its own is data.
+        with suppress(Exception):
+            name = value.__module__, value.__qualname__
+            return name == (self._module.__name__, path.replace(".__wrapped__", "").replace(".__func__", "")) and not is_transparent_type(kind)
+        return False
+
+    def _add_parts(self, path: str, value: Any) -> None:
+        kind = type(value)
+        key = f"{self._module.__name__}:{path}"
+        if issubclass(kind, type) and not issubclass(value, enum.Enum):
+            self._add_members(value, f"{path}.")
+        elif kind in (staticmethod, classmethod):
+            self._add(f"{path}.__func__", value.__func__)
+        elif kind is LRU_CACHE:
+            self.caches.append(value)
+            self._add(f"{path}.__wrapped__", value.__wrapped__)
+            results = _caches.results(value)
+            if results:
+                self.values[f"{key}.{_caches.RESULTS}"] = results
+        elif kind is types.FunctionType:
+            # A default may be a setting of another module, as it was at the import.
+            for name in ("__defaults__", "__kwdefaults__"):
+                if getattr(value, name):
+                    self.values[f"{key}.{name}"] = getattr(value, name)
+            for name, member in list(vars(value).items()):
+                is_of_functools = name.startswith("cache_") or type(member) is kind and member.__module__ == "functools"
+                if name == "__wrapped__" or not (name.startswith("__") or is_of_functools):
+                    self._add(f"{path}.{name}", member)
+            self.holders += [vars(value)] if vars(value) else []
+            self._add_closure(key, value)
+
+    def _add_closure(self, key: str, function: types.FunctionType) -> None:
+        """A decorator keeps its state there, as `singledispatch` does its table."""
+        for index, cell in enumerate(function.__closure__ or ()):
+            member_key = f"{key}.__closure__.{index}.cell_contents"
+            for member in gc.get_referents(cell):
+                if not callable(member):
+                    self.holders.append(cell)
+                    self.values[member_key] = member
+                elif type(member) is types.FunctionType and id(member) not in self._seen:
+                    self._seen.add(id(member))
+                    self._add_closure(member_key, member)
 
 
-def _function_data(key: str, function: types.FunctionType) -> Iterator[Tuple[str, Any]]:
-    """A default may be a setting of another module, as it was at the import."""
-    for name in ("__defaults__", "__kwdefaults__"):
-        if getattr(function, name):
-            yield f"{key}.{name}", getattr(function, name)
-    for name, value in vars(function).items():
-        if not name.startswith("__"):
-            yield f"{key}.{name}", value
+Checksum = Optional[Tuple[int, int, int]]
 
 
-def contents_of(value: Any) -> Optional[Tuple[Any, Any, Dict[str, Any]]]:
-    """The type, items and attributes of an object that `refill` can change in place."""
-    kind: Any = type(value)
-    if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
-        return kind, value.view(), {}
-    if not is_transparent_type(kind) or getattr(copyreg, "_slotnames")(kind):
+def checksum_of(value: Any, sees_handles: bool = True) -> Checksum:
+    """It is the same in every process for equal values. Unless it `sees_handles`, only their types and names count."""
+    pickler = _CanonicalPickler(sees_handles)
+    try:
+        pickler.dump(value)
+    except Exception:
         return None
-    attributes = dict(vars(value)) if kind.__dictoffset__ else {}
-    if isinstance(value, dict):
-        return kind, dict(value), attributes
-    if isinstance(value, (list, set)):
-        return kind, list(value), attributes
-    return (kind, None, attributes) if kind.__new__ is object.__new__ or kind is types.SimpleNamespace else None
+    return pickler.sums.length, pickler.sums.crc, pickler.sums.adler
 
 
-def refill(own: Any, kind: Any, items: Any, attributes: Dict[str, Any]) -> Any:
-    """Returns the object with these contents, or a new one if it cannot take them."""
-    if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
-        if type(own) is not kind or (own.shape, own.dtype) != (items.shape, items.dtype) or not own.flags.writeable:
-            return items
-        own[...] = items
-        return own
-    if type(own) is not kind:
-        own = kind.__new__(kind)
-    if kind.__dictoffset__:
-        vars(own).clear()
-        vars(own).update(attributes)
-    if isinstance(own, list):
-        own[:] = items
-    elif items is not None:
-        own.clear()
-        own.update(items)
-    return own
-
-
-class Fingerprint:
-    """A checksum that is the same in every process for equal values. It is None for a value that is too large."""
-
-    def __init__(self, value: Any) -> None:
-        pickler = _CanonicalPickler()
-        self.checksum: Optional[Tuple[int, int, int]] = None
-        self.is_small = False
-        try:
-            pickler.dump(value)
-        except Exception:
-            return
-        sums = pickler.sums
-        self.checksum = sums.length, sums.crc, sums.adler
-        self.is_small = pickler.objects <= _SMALL_OBJECTS_MAX and sums.length <= _SMALL_BYTES_MAX
+def _file_name(handle: Any) -> str:
+    """Of an open file or a loaded library."""
+    attribute = "name" if issubclass(type(handle), io.IOBase) else "_name" if type(handle).__module__ == "ctypes" else ""
+    name = getattr(handle, attribute, "") if attribute else ""
+    return name if isinstance(name, str) else ""
 
 
 class _Sums:
@@ -118,36 +135,28 @@ class _Sums:
     def write(self, data: Any) -> None:
         data = data.raw() if isinstance(data, pickle.PickleBuffer) else data
         self.length += len(data)
-        if self.length > _BYTES_MAX:
-            raise OverflowError
         self.crc = zlib.crc32(data, self.crc)
         self.adler = zlib.adler32(data, self.adler)
 
 
 class _CanonicalPickler(pickle.Pickler):
-    def __init__(self) -> None:
+    def __init__(self, sees_handles: bool) -> None:
         self.sums = _Sums()
-        self.objects = 0
+        self._sees_handles = sees_handles
         super().__init__(self.sums, 5)
 
     def persistent_id(self, obj: Any) -> Any:
         kind = type(obj)
-        self.objects += 1
-        if self.objects > _OBJECTS_MAX:
-            raise OverflowError
         if kind in _PLAIN:
             return None
         if kind is str:
             # Pickle would memoize equal strings only if they are one object.
             return obj.encode(errors="surrogatepass")
         if kind in (set, frozenset):
-            if len(obj) > _OBJECTS_MAX:
-                raise OverflowError
-            return sorted(repr(member if type(member) in (str, int) else Fingerprint(member).checksum) for member in obj)
-        if issubclass(kind, getattr(sys.modules.get("numpy"), "ndarray", ())) and obj.nbytes > _BYTES_MAX:
-            raise OverflowError
+            return sorted(repr(member if type(member) in (str, int) else checksum_of(member)) for member in obj)
         if kind is types.FunctionType:
-            return [obj.__globals__.get("__name__"), obj.__qualname__, obj.__code__.co_firstlineno, obj.__closure__]
+            code = obj.__code__
+            return [obj.__globals__.get("__name__"), obj.__qualname__, code.co_firstlineno, code.co_code, obj.__closure__]
         if issubclass(kind, (type, LRU_CACHE)):
             return [obj.__module__, getattr(obj, "__qualname__", "")]
         if kind in (staticmethod, classmethod, property):
@@ -155,15 +164,18 @@ class _CanonicalPickler(pickle.Pickler):
         return [obj.__name__] if issubclass(kind, types.ModuleType) else None
 
     def reducer_override(self, obj: Any) -> Any:
-        if type(obj) is types.CellType:
+        kind = type(obj)
+        if kind in (types.CellType, types.MappingProxyType):
             return list, (), gc.get_referents(obj)
-        reduced = _generators.reduce(obj, True) if type(obj).__name__ in _generators.TYPE_NAMES else NotImplemented
-        try:
-            if type(obj) in copyreg.dispatch_table:
-                reduced = copyreg.dispatch_table[type(obj)](obj)
-            elif reduced is NotImplemented:
-                reduced = obj.__reduce_ex__(5)
-        except Exception:
+        reduced = _thread_values.reduce(obj)
+        if kind.__name__ in _generators.TYPE_NAMES:
+            reduced = _generators.reduce(obj, True)
+        elif issubclass(kind, getattr(sys.modules.get("numpy"), "ndarray", ())) and _views.is_mapped(obj, ("r", "r+", "w+")):
+            reduced = _views.reduce_mapped(obj)
+        if reduced is NotImplemented and (self._sees_handles or not is_handle(obj)):
+            with suppress(Exception):
+                reduced = copyreg.dispatch_table[kind](obj) if kind in copyreg.dispatch_table else obj.__reduce_ex__(5)
+        if reduced is NotImplemented:
             # What stands beside a file or a lock still counts.
-            reduced = type(obj).__name__
+            reduced = f"{kind.__name__} {_file_name(obj)}"
         return (str, (reduced,)) if isinstance(reduced, str) else reduced

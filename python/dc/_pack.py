@@ -10,19 +10,22 @@ import dis
 import functools
 import gc
 import importlib
+import inspect
 import io
 import marshal
+import os
 import pickle
 import re
 import sys
 import types
 from concurrent.futures import Future
-from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
+from contextlib import suppress
+from typing import Any, Callable, Container, Dict, Iterable, List, Optional, Set, Tuple
 
-from . import _caches, _generators, _memmaps, _proxies, _unpack
+from . import _caches, _generators, _memmaps, _proxies, _thread_values, _unpack, _views
 from ._frames import PIECE
 from ._unpack import ENVELOPE, Body, Definitions, Reference
-from ._watch import LRU_CACHE as LRU_CACHE
+from ._watch import LRU_CACHE, is_lazy
 
 try:
     cloudpickle: Any = importlib.import_module("cloudpickle")
@@ -44,6 +47,7 @@ Packed = Tuple[bytes, Tuple[Blob, ...]]
 # Types that pickle would copy, although that may be wrong.
 _ARRAYS = ("ndarray", "memmap")
 _ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
+_METHODS = (types.FunctionType, staticmethod, classmethod, property)
 _EVALUATORS = {"eval", "exec", "evaluate", "globals"}
 _PLAIN_ARGUMENTS = {type(None), bool, int, float}
 
@@ -65,17 +69,32 @@ def names_in(code: types.CodeType) -> Tuple[Tuple[str, ...], Tuple[str, ...]]:
 
 
 @functools.lru_cache(maxsize=1024)
-def _names_in_texts(code: types.CodeType) -> Tuple[str, ...]:
+def names_in_texts(code: types.CodeType) -> Tuple[str, ...]:
     """The globals that the code may reach through a text, as in `eval("a + b")` and pandas' `query("x > @limit")`."""
     names: List[str] = []
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            names += _names_in_texts(constant)
+            names += names_in_texts(constant)
         elif isinstance(constant, str) and not _EVALUATORS.isdisjoint(code.co_names):
             names += re.findall(r"\b(?!__)\w+", constant)
         elif isinstance(constant, str) and "query" in code.co_names:
             names += re.findall(r"@(\w+)", constant)
     return tuple(names)
+
+
+def import_lazy_globals(function: types.FunctionType) -> None:
+    """Python 3.15 binds a lazy import when it is first used. One that fails matters only to a task that uses it."""
+    if sys.version_info < (3, 15):
+        return
+    used, every = names_in(function.__code__)
+    waiting = [*used, *names_in_texts(function.__code__)]
+    for path in waiting:  # The list grows meanwhile.
+        with suppress(Exception):
+            value = eval(path, function.__globals__) if path.partition(".")[0] in function.__globals__ else None
+            if isinstance(value, types.ModuleType):
+                below = [name.split(".") for name in getattr(sys, "lazy_modules") if name.startswith(f"{value.__name__}.")]
+                members = {steps[value.__name__.count(".") + 1] for steps in below}
+                waiting += [f"{path}.{name}" for name in members.intersection(every)]
 
 
 def closure_of(function: types.FunctionType) -> Dict[int, Any]:
@@ -132,16 +151,49 @@ def _submodules(values: Iterable[Any], names: Iterable[str], missing: Set[str]) 
     return found[packages:]
 
 
+class _Call:
+    """Unpickles as the result of a call."""
+
+    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
+        self._reduced = function, args
+
+    def __reduce__(self) -> Any:
+        return self._reduced
+
+
 class _ScriptPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
-    """cloudpickle would refer to a script's `lru_cache` by name."""
+    """Adds what cloudpickle lacks, or would refer to by its name in the script."""
 
     def reducer_override(self, obj: Any) -> Any:
-        cached: Any = obj
-        if isinstance(obj, LRU_CACHE) and cached.__module__ == "__main__":
-            _caches.watch(cached)
-            typed = sys.version_info >= (3, 9) and cached.cache_parameters()["typed"]
-            return _unpack.cached_function, (cached.__wrapped__, cached.cache_info().maxsize, typed)
-        return super().reducer_override(obj)
+        kind = type(obj)
+        if kind is LRU_CACHE and obj.__module__ == "__main__":
+            _caches.watch(obj)
+            arguments = obj.__wrapped__, obj.cache_info().maxsize, _caches.is_typed(obj)
+            return _unpack.cached_function, arguments, _caches.results(obj) or None, None, None, _caches.fill
+        if (kind.__module__, kind.__name__) == ("builtins", "sentinel") and obj.__module__ == "__main__":
+            key = next((key for key, known in _unpack.sentinels.copy().items() if known is obj), None) or os.urandom(8)
+            _unpack.sentinels[key] = obj
+            return _unpack.sentinel, (key, kind, obj.__name__, obj.__module__)
+        if issubclass(kind, getattr(sys.modules.get("ctypes"), "CDLL", ())):
+            raise pickle.PicklingError("a loaded library has addresses of this process")
+        if is_lazy(obj):
+            return _unpack.identity, (obj.resolve(),)
+        if kind is types.FunctionType and obj.__globals__ is main_globals():
+            import_lazy_globals(obj)
+        return self._class(obj) if isinstance(obj, type) else super().reducer_override(obj)
+
+    def _class(self, kind: type) -> Any:
+        if kind.__module__ == "__main__":
+            # Pickling an instance adds this attribute, and the class would count as changed.
+            getattr(copyreg, "_slotnames")(kind)
+        reduced = super().reducer_override(kind)
+        if reduced is NotImplemented or len(reduced) < 6:
+            return reduced
+        make, arguments, state, _, _, fill = reduced
+        hooked = [owner for owner in (*kind.__mro__[1:], *inspect.getmro(type(kind))) if owner.__module__ == "__main__"]
+        methods = {name: member for name, member in state[0].items() if type(member) in _METHODS}
+        early = _Call(_unpack.add_methods, kind, methods, main_globals().get(kind.__name__) is kind)
+        return _unpack.empty_class, (make, arguments, hooked), (early, fill, state), None, None, _unpack.fill_class
 
 
 def dumps_by_value(value: Any, buffer: Callable[[pickle.PickleBuffer], None]) -> bytes:
@@ -158,6 +210,7 @@ class _Pickler(_ScriptPickler):
         super().__init__(file, protocol=5, buffer_callback=buffer)
         self._futures = futures
         self._by_value = by_value
+        self.views: Container[int] = ()
         # The ids of the cells of the script's functions, and of their contents.
         self._enclosed: Set[int] = set()
         self.names: List[str] = []
@@ -175,8 +228,8 @@ class _Pickler(_ScriptPickler):
                     return NotImplemented
             if isinstance(obj, types.FunctionType) and obj.__globals__ is main:
                 return self._main_function(obj)
-            if isinstance(obj, type) and self._by_value:
-                return self._class(obj)
+        elif id(obj) in self.views:
+            return _views.reduce(obj)
         elif type(obj) is types.CellType and id(obj) in self._enclosed:
             return _unpack.empty_cell, (), tuple(gc.get_referents(obj)), None, None, _unpack.fill_cell
         elif isinstance(obj, types.ModuleType):
@@ -204,21 +257,16 @@ class _Pickler(_ScriptPickler):
             # It holds all globals.
             return type(obj), (obj.__forward_arg__,)
         shared = _reduce_shared(obj, self._by_value or id(obj) in self._enclosed)
+        if shared is NotImplemented and self._by_value:
+            shared = _thread_values.reduce(obj)
         return super().reducer_override(obj) if shared is NotImplemented else shared
-
-    def _class(self, kind: type) -> Any:
-        if kind.__module__ == "__main__":
-            # Pickling an instance adds this attribute, and the class would count as changed.
-            getattr(copyreg, "_slotnames")(kind)
-        reduced = super().reducer_override(kind)
-        if reduced is NotImplemented or len(reduced) < 6:
-            return reduced
-        make, arguments, state, _, _, fill = reduced
-        return make, arguments, (fill, state), None, None, _unpack.fill_class
 
     def _main_function(self, function: types.FunctionType) -> Any:
         used, every = names_in(function.__code__)
-        self.names.extend((*used, *_names_in_texts(function.__code__)))
+        import_lazy_globals(function)
+        self.names.extend((*used, *names_in_texts(function.__code__)))
+        if "__subclasses__" in every:
+            self.names.extend(name for name, value in main_globals().copy().items() if isinstance(value, type) and value.__module__ == "__main__")
         cells = function.__closure__ or ()
         contents = list(closure_of(function).values())
         self._enclosed.update(map(id, (*cells, *contents)))
@@ -241,6 +289,7 @@ class Pickled:
     """One pickle. Its buffers and the pickle itself go to `store` if they reach their limits in bytes.
 
     The script's functions and classes are pickled by name, unless `by_value`. `references` replace objects by their ids.
+    The arrays with the ids `views` are pickled as views.
     """
 
     def __init__(
@@ -252,6 +301,7 @@ class Pickled:
         pickle_limit: int = PIECE,
         by_value: bool = False,
         references: Optional[Dict[int, Reference]] = None,
+        views: Container[int] = (),
     ) -> None:
         blobs: List[Blob] = []
 
@@ -264,6 +314,7 @@ class Pickled:
         file = io.BytesIO()
         self._pickler = (_ReferringPickler if references else _Pickler)(file, in_band, futures, by_value)
         self._pickler.references = references
+        self._pickler.views = views
         self._pickler.dump(value)
         keys = tuple(blob.key for blob in blobs)
         if store is None or file.tell() < pickle_limit:

@@ -17,7 +17,7 @@ import sys
 import threading
 import types
 import weakref
-from typing import Any, Callable, Container, Dict, List, Optional, Sequence, Tuple, Union
+from typing import Any, Callable, Container, Dict, List, Optional, Sequence, Set, Tuple, Union
 
 ENVELOPE = b"E"
 
@@ -26,8 +26,8 @@ ENVELOPE = b"E"
 Body = Tuple[Union[bytes, int], Tuple[int, ...]]
 # Its number, its body, and the parts that the body refers to.
 Part = Tuple[int, Body, Tuple[Any, ...]]
-# The number of a part and a position in the memo of its pickle; or an attribute, as "module:name" or "module:Class.name".
-Reference = Union[Tuple[int, int], str]
+# The number of a part, and a position in the memo of its pickle or the attribute that has the part's value.
+Reference = Tuple[int, Union[int, str]]
 # In place of a part, a text says why the global could not be pickled.
 Definitions = Dict[str, Union[Part, str]]
 
@@ -40,22 +40,32 @@ map_blob: Callable[[int], Any] = _no_blobs
 # In a worker: the name of its node, and the function that sends the caller a note and returns the reply.
 node = ""
 ask: Optional[Callable[..., Any]] = None
+# In a worker: the function that returns an attribute of one of the user's modules.
+attribute: Callable[[str], Any]
 defined: Dict[str, Union[LoadedPart, str]] = {}
+# The names that the initializer has used.
+initialized: Set[str] = set()
 _parts: weakref.WeakValueDictionary[int, LoadedPart] = weakref.WeakValueDictionary()
 # cloudpickle has one class for all its pickles. This is the state that each has been given last.
 _class_states: weakref.WeakKeyDictionary[type, int] = weakref.WeakKeyDictionary()
+# The script's classes and sentinels, by keys that are the same in all processes.
+_classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()
+sentinels: Dict[bytes, Any] = {}
 # Functions by their packed form, valid until a definition changes.
 functions: Dict[bytes, Any] = {}
 _local = threading.local()
 
 
-def owner_of(attribute: str) -> Tuple[Any, str]:
-    """The module or class that has the attribute, and the attribute's name there."""
-    module, _, path = attribute.partition(":")
-    *classes, name = path.split(".")
-    owner = importlib.import_module(module)
-    for step in classes:
-        owner = getattr(owner, step)
+def owner_of(key: str) -> Tuple[Any, str]:
+    """The object that has an attribute such as "module:name" or "module:Class.name", and the attribute's name there."""
+    module, _, path = key.partition(":")
+    *steps, name = path.split(".")
+    owner: Any = importlib.import_module(module)
+    for step in steps:
+        if step.isdecimal():
+            owner = owner[int(step)]
+        else:
+            owner = vars(owner)[step] if isinstance(owner, type) and step in vars(owner) else getattr(owner, step)
     return owner, name
 
 
@@ -65,9 +75,8 @@ class _Unpickler(pickle.Unpickler):
         super().__init__(io.BytesIO(data), buffers=[map_blob(key) for key in body[1]])
 
     def persistent_load(self, reference: Any) -> Any:
-        if isinstance(reference, str):
-            return getattr(*owner_of(reference))
-        return _parts[reference[0]].objects[reference[1]]
+        number, place = reference
+        return attribute(place) if isinstance(place, str) else _parts[number].objects[place]
 
 
 class LoadedPart:
@@ -111,6 +120,9 @@ def define(definitions: Definitions) -> None:
     for name, part in definitions.items():
         known = defined.get(name)
         if isinstance(part, str):
+            # The value that has arrived before is outdated, unless the initializer may have made it its own.
+            if isinstance(known, LoadedPart) and name not in initialized and vars(sys.modules["__main__"]).get(name) is known.value:
+                vars(sys.modules["__main__"]).pop(name, None)
             defined[name] = part
             continue
         if not isinstance(known, LoadedPart) or known.number != part[0]:
@@ -123,6 +135,16 @@ def define(definitions: Definitions) -> None:
             classes.append(known)
     for known in classes:
         known.restore_class(known.value)
+
+
+def value_of(key: str, definitions: Definitions) -> Any:
+    define(definitions)
+    return getattr(defined[key], "value")
+
+
+def forget(key: str) -> None:
+    """The next definition of this attribute is unpickled again."""
+    _parts.pop(getattr(defined.pop(key, None), "number", -1), None)
 
 
 def _load(body: Body, find: Optional[Callable[[int], Any]] = None) -> Any:
@@ -186,10 +208,45 @@ def fill_cell(cell: types.CellType, contents: Tuple[Any, ...]) -> None:
         cell.cell_contents = contents[0]
 
 
-def fill_class(kind: type, filling: Tuple[Any, Any]) -> None:
-    fill, state = filling
+def empty_class(make: Callable[..., type], arguments: Tuple[Any, ...], hooked: List[type]) -> type:
+    """What the script's hooks did when it defined the class arrives as data, so they do not run again."""
+    key = arguments[-2]
+    known = _classes.get(key)
+    if known is not None:
+        return known
+    hooks = []
+    for owner in hooked:
+        names = ("__prepare__", "__new__", "__init__") if issubclass(owner, type) else ("__init_subclass__",)
+        hooks += [(owner, name, vars(owner)[name]) for name in names if name in vars(owner)]
+    for owner, name, _ in hooks:
+        delattr(owner, name)
+    try:
+        return _classes.setdefault(key, make(*arguments))
+    finally:
+        for hook in hooks:
+            setattr(*hook)
+
+
+def add_methods(kind: type, methods: Dict[str, Any], is_global: bool) -> None:
+    """They come first, because unpickling an instance among the class's own data may call them."""
+    if is_global:
+        vars(sys.modules["__main__"]).setdefault(kind.__name__, kind)
+    for name, method in methods.items():
+        setattr(kind, name, method)
+
+
+def fill_class(kind: type, filling: Tuple[Any, ...]) -> None:
+    fill, state = filling[-2:]
     fill(kind, state)
-    _local.classes[kind] = filling
+    if getattr(_local, "classes", None) is not None:
+        _local.classes[kind] = fill, state
+
+
+def sentinel(key: bytes, kind: Any, name: str, module: str) -> Any:
+    if key not in sentinels:
+        sentinels[key] = kind(name)
+        sentinels[key].__module__ = module
+    return sentinels[key]
 
 
 def cached_function(function: Callable[..., Any], maxsize: Optional[int], typed: bool) -> Any:

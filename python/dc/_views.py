@@ -1,38 +1,67 @@
-"""Finds arrays among the globals that share memory. Pickle makes a separate copy of each."""
+"""Pickles a view of an array as a place in its base, so that both share their memory in a worker too."""
 
 from __future__ import annotations
 
+import importlib
 import sys
-from typing import Any, Dict, Iterator, List, Tuple
+from typing import Any, Container, List, Set
 
-from . import _memmaps
+from ._frames import PIECE
 
 # An exact answer can take exponential time, so numpy gives up after so many candidates.
 _WORK_MAX = 1000
 
 
-def by_owner(arrays: List[Any]) -> Dict[int, List[Any]]:
-    """Groups the arrays by the id of the object that owns their memory. Views of a file stay views, and are left out."""
-    groups: Dict[int, List[Any]] = {}
-    for array in arrays:
-        owner = array
-        while getattr(owner, "base", None) is not None:
-            owner = owner.base
-        if array.size and not _memmaps.is_shared(array):
-            groups.setdefault(id(owner), []).append(array)
-    return groups
+def base_of(array: Any) -> Any:
+    """The array that has all of this one's memory."""
+    base = array
+    while array is not None:
+        if isinstance(array, sys.modules["numpy"].ndarray):
+            base = array
+        array = getattr(array, "base", None)
+    return base
 
 
-def overlaps(named: List[Tuple[str, Any]]) -> Iterator[Tuple[str, str]]:
-    """Yields the names of arrays of which one can change the other. Only neighbours in memory are compared, to bound the time."""
-    if len(named) < 2:
-        return
-    ordered = sorted(named, key=lambda entry: (entry[1].ctypes.data, -entry[1].nbytes))
-    for (name, array), (other_name, other) in zip(ordered, ordered[1:]):
-        is_writable = array.flags.writeable or other.flags.writeable
-        if array is not other and is_writable and _share_memory(array, other):
-            yield name, other_name
+def must_travel(base: Any, arrays: List[Any]) -> bool:
+    """Whether workers get the base of these arrays. A large one is not sent for small views that do not overlap."""
+    numpy = sys.modules["numpy"]
+    if type(base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.forc or not base.flags.writeable:
+        return False
+    if base.nbytes <= max(PIECE, 2 * max(array.nbytes for array in arrays)):
+        return True
+    # Only neighbours in memory are compared, to bound the time.
+    ordered = sorted(arrays, key=lambda array: int(array.ctypes.data))
+    return any(one is not other and numpy.may_share_memory(one, other, _WORK_MAX) for one, other in zip(ordered, ordered[1:]))
 
 
-def _share_memory(array: Any, other: Any) -> bool:
-    return bool(sys.modules["numpy"].may_share_memory(array, other, _WORK_MAX))
+def views_among(arrays: List[Any], base: Any) -> Set[int]:
+    """Their ids. An array of a subclass has more state, and so is copied."""
+    return {id(array) for array in arrays if array is not base and type(array) is type(base) and array.size}
+
+
+def reduce(array: Any) -> Any:
+    base = base_of(array)
+    if is_mapped(array):
+        return reduce_mapped(array)
+    return view, (base, array.ctypes.data - base.ctypes.data, array.shape, array.strides, array.dtype, array.flags.writeable)
+
+
+def view(base: Any, offset: int, shape: Any, strides: Any, dtype: Any, is_writable: bool) -> Any:
+    array = importlib.import_module("numpy").ndarray(shape, dtype, base.ravel("A"), offset, strides)
+    array.flags.writeable = is_writable
+    return array
+
+
+def is_mapped(array: Any, modes: Container[str] = ("r",)) -> bool:
+    base = base_of(array)
+    return getattr(base, "mode", "") in modes and bool(base.filename)
+
+
+def reduce_mapped(array: Any) -> Any:
+    """A mapped file may be larger than the memory, so it goes by its name."""
+    base = base_of(array)
+    return mapped, (str(base.filename), base.offset + array.ctypes.data - base.ctypes.data, array.shape, array.strides, array.dtype)
+
+
+def mapped(path: str, offset: int, shape: Any, strides: Any, dtype: Any) -> Any:
+    return view(importlib.import_module("numpy").memmap(path, "u1", "r"), offset, shape, strides, dtype, False)

@@ -17,7 +17,10 @@ import types
 from itertools import chain, starmap
 from typing import Any, Callable, Dict, Iterable, List, Set, Tuple
 
-LRU_CACHE = type(functools.lru_cache()(len))
+from . import _caches
+from ._caches import LRU_CACHE as LRU_CACHE
+from ._own_files import is_users
+
 SCALARS = {type(None), bool, int, float, complex, str, bytes, range}
 
 _IMMUTABLE = (
@@ -27,10 +30,10 @@ _IMMUTABLE = (
 _IMMUTABLE_NAMES = {
     "_abc._abc_data", "builtins._abc_data", "_collections._tuplegetter", "collections._tuplegetter", "re.Pattern",
     "decimal.Decimal", "fractions.Fraction", "datetime.date", "datetime.time", "datetime.timedelta", "datetime.timezone",
-    "pathlib.PurePath", "pathlib._local.PurePath", "typing._Final", "types.GenericAlias", "types.UnionType",
+    "pathlib.PurePath", "pathlib._local.PurePath", "typing._Final", "typing.TypeVar", "types.GenericAlias", "types.UnionType",
     "numpy.dtype", "numpy.number", "numpy.bool", "numpy.bool_", "numpy.ufunc", "numpy._ArrayFunctionDispatcher",
     # These are pickled as names of something else.
-    "logging.Logger", "dc.Executor", "dc.Actor", "dc._proxies.Proxy",
+    "builtins.lazy_import", "builtins.sentinel", "logging.Logger", "dc.Executor", "dc.Actor", "dc._proxies.Proxy",
 }
 _TRANSPARENT = {
     object, tuple, list, dict, set, frozenset, slice, property, staticmethod, classmethod, functools.partial,
@@ -83,6 +86,11 @@ def is_named(value: Any) -> bool:
     for name in getattr(value, "__qualname__", "").split("."):
         found = getattr(found, name, None)
     return found is value
+
+
+def is_lazy(value: Any) -> bool:
+    """Whether this stands for a `lazy import` of Python 3.15 that has not been used yet."""
+    return type(value) is getattr(types, "LazyImportType", None)
 
 
 def namespace_of(owner: Any) -> Dict[str, Any]:
@@ -171,9 +179,10 @@ class Watch:
         if kind is types.FunctionType:
             attributes = value.__dict__ or None
             self._functions.append((value, value.__code__, value.__defaults__, value.__kwdefaults__, attributes))
-            return [attributes, value.__defaults__, value.__kwdefaults__, value.__closure__]
+            return [attributes, value.__defaults__, value.__kwdefaults__, value.__closure__, *self._add_copied_globals(value)]
         if kind is LRU_CACHE:
-            return [value.__wrapped__]
+            self.add_shallow(_caches.table(value))
+            return [value.__wrapped__, *(entry[-1] for entry in _caches.results(value))]
         if isinstance(value, type):
             return [namespace_of(value), kind, *value.__bases__]
         if isinstance(value, enum.Enum):
@@ -183,6 +192,18 @@ class Watch:
         else:
             self.opaque.append(value)
         return []
+
+    def _add_copied_globals(self, function: types.FunctionType) -> List[Any]:
+        """cloudpickle gives a lambda of one of the user's modules copies of the globals that it uses."""
+        space = function.__globals__
+        module = sys.modules.get(space.get("__name__", ""))
+        if getattr(module, "__dict__", None) is not space or module is sys.modules["__main__"] or not is_users(space.get("__file__")):
+            return []
+        self.add_shallow(space, is_namespace=True)
+        codes = [function.__code__]
+        for code in codes:  # The list grows meanwhile.
+            codes += [inner for inner in code.co_consts if type(inner) is types.CodeType]
+        return [space.get(name) for code in codes for name in code.co_names]
 
     def add_shallow(self, container: Any, is_namespace: bool = False) -> List[Any]:
         """Watches which members it has, and returns them."""

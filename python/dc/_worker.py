@@ -40,7 +40,7 @@ class Worker:
         self._has_ended = threading.Event()
         self._mapped = Mapped(self.link.ask, self.link.tell)
         self._logs = WorkerLogging(self.link.tell)
-        self._settings = WorkerSettings(self.link.tell)
+        self._settings = WorkerSettings()
         ImportHooks({"logging": self._logs.on_import, "multiprocessing.resource_tracker": _leave_shared_memory})
         self._calls: SimpleQueue[Optional[Tuple[int, bytes, Any]]] = SimpleQueue()
         self._is_actor = False
@@ -66,7 +66,7 @@ class Worker:
         self.token, _unpack.node, self.peers, self.counts_calls, sys.argv[:], package, context, self.initializer = facts
         sys.modules["__main__"].__package__ = package
         context.apply(None)
-        self._settings.follow(context.settings)
+        self._settings.follow(context.settings, is_ready=False)
         self._logs.follow(context, is_ready=False)
         self._context = context
         answer = self.runner.run(None, self.initializer, _without_result) if self.initializer else bytes([VALUE])
@@ -75,6 +75,8 @@ class Worker:
             self.link.tell("broken", answer[OUTCOME.size :])
             self._calls.get()
             return
+        _unpack.initialized.update(_unpack.defined)
+        self._settings.follow(context.settings, is_ready=True)
         self._logs.follow(context, is_ready=True)
         self.link.tell("ready")
         first = self._calls.get()
@@ -87,7 +89,7 @@ class Worker:
         except OSError as error:
             return OUTCOME.pack(ERROR, 0) + _running.pack_error(error)
         self._context = context
-        self._settings.follow(context.settings)
+        self._settings.follow(context.settings, is_ready=True)
         self._logs.follow(context, is_ready=True)
         return None
 

@@ -109,12 +109,13 @@ fn conda_python(directory: &Path, packages: &str) -> Option<PathBuf> {
 #[test]
 #[ignore = "downloads two Pythons: run by tools/trust executor"]
 fn the_oldest_and_the_newest_python_run_the_executor() {
-    for version in ["python=3.8", "python>=3.14"] {
+    for (version, more_modules) in [("python=3.8", ""), ("python>=3.15", "test_newest")] {
         let test_dir = TestDir::new();
         let Some(python) = conda_python(&test_dir.path("conda"), &format!("{version} cloudpickle")) else {
             return;
         };
-        let tests = unittest_with(test_dir.command(python), LOCAL_MODULES);
+        let modules = format!("{LOCAL_MODULES} {more_modules}");
+        let tests = unittest_with(test_dir.command(python), modules.trim_end());
         tests.start().finish_within(LONG_DEADLINE).assert_status(0);
     }
     println!("trust: the executor on Python 3.8 and the newest: 2 versions");

@@ -71,8 +71,8 @@ class MapBlocks(unittest.TestCase):
         self.assertLess(computed, 0.75 * LAND.size)
         assert_identical(dc.map_blocks(count_cells, field, mask=LAND, keep="kept"), (field + 1).where(LAND))
         self.assertTrue(before < computed == os.path.getsize("cells"))
-        with self.assertRaisesRegex(ValueError, "another function, data or mask"):
-            dc.map_blocks(count_cells, field.assign_attrs(units="m"), mask=LAND, keep="kept")
+        with self.assertRaisesRegex(ValueError, "another function or mask"):
+            dc.map_blocks(abs, field, mask=LAND, keep="kept")
 
     def test_stations_are_cut_and_masked_by_their_points(self) -> None:
         points = {name: ("station", RANDOM.uniform(0, 50, 24)) for name in ("lon", "lat")}

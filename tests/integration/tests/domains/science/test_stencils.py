@@ -41,7 +41,6 @@ def smooth(block: Any, width: int = 3) -> Any:
 
 class Case(unittest.TestCase):
     def setUp(self) -> None:
-        warnings.filterwarnings("error", ".*depend on the block")
         warnings.filterwarnings("ignore", module="zarr")
 
     def tearDown(self) -> None:
@@ -116,7 +115,7 @@ class SeededBlocks(Case):
         with self.assertRaisesRegex(ValueError, "seam of lon.*args="):
             dc.map_blocks(lambda block: (block * data).roll(lon=1), data, halo=1, periodic="lon")
 
-    def test_dependence_on_the_block_is_a_warning_and_rounding_is_none(self) -> None:
+    def test_dependence_on_the_block_is_refused_and_rounding_is_not(self) -> None:
         data = field(30, 40)
         coast = data.where((data.lat < 26) & (data.lon > 290))
         for function, given, halo in [
@@ -130,7 +129,7 @@ class SeededBlocks(Case):
             (lambda block: block.assign_attrs(total=float(block.sum())), data, 0),
             (lambda block: block.cumsum("lon"), data[:, 0], 0),
         ]:
-            with self.assertWarnsRegex(UserWarning, "depend on the block.*halo="):
+            with self.assertRaisesRegex(ValueError, "depend on the block.*halo=.*--force"):
                 dc.map_blocks(function, given, halo=halo)
         dc.map_blocks(lambda block: block + block.mean() - block.mean() - 300, (data + 300).astype("f4"))
 
@@ -235,6 +234,30 @@ class Jobs(Case):
         with xarray.open_dataset("tiles.nc", decode_coords="all") as data:
             mask = (data.heat[0] > 0.1).reset_coords(drop=True) & (data.x > 30)
             assert_identical(dc.map_blocks(locate, data.heat, mask=mask, workers=1), locate(data.heat).where(mask.variable))
+
+    def test_a_failed_check_holds_for_kept_blocks_until_it_is_forced(self) -> None:
+        for _ in range(2):
+            with self.assertRaisesRegex(ValueError, "depend on the block"):
+                dc.map_blocks(smooth, field(), keep="rough", workers=1)
+        self.assertEqual(dc.map_blocks(smooth, field(), keep="rough", workers=1, options="--force").shape, field().shape)
+
+    def test_kept_blocks_follow_the_data_and_the_files_of_arguments(self) -> None:
+        def scale(block: Any, factor: str, log: Path) -> Any:
+            with open(log, "a") as file:
+                file.write(".")
+            return block * int(Path(factor).read_text())
+
+        def run(data: Any) -> Any:
+            return dc.map_blocks(scale, data, ["factor"], {"log": Path("log")}, keep="scaled", workers=1)
+
+        Path("factor").write_text("2")
+        assert_allclose(run(field()), field() * 2)
+        calls = Path("log").read_text()
+        assert_allclose(run(field()), field() * 2)
+        self.assertEqual(Path("log").read_text(), calls)
+        Path("factor").write_text("30")
+        assert_allclose(run(field()), field() * 30)
+        assert_allclose(run(field() + 1), (field() + 1) * 30)
 
     def test_settings_of_own_modules_arrive(self) -> None:
         Path("tuning.py").write_text("GAIN = 1")

@@ -244,6 +244,15 @@ class Actors(Case):
             self.assertEqual(desk.add(1).exception(DEADLINE) is None, can_be_pickled)
             self.assertEqual(ledger.add(0).result(DEADLINE), 21)
 
+    def test_a_task_that_has_called_an_actor_is_not_run_again(self) -> None:
+        pool = pool_of(1)
+        ledger = self.actor(pool, 0)
+        call = pool.submit(lambda: (ledger.add(1).result(), die()))
+        self.assertRaisesRegex(WorkerDied, "not run again", call.result, DEADLINE)
+        results = pool.map(lambda x: (ledger.add(x).result(), x and die()), [0, 0, 0, 10, 0], timeout=DEADLINE)
+        self.assertRaisesRegex(WorkerDied, "not run again", list, results)
+        self.assertEqual(ledger.add(0).result(DEADLINE), 11)
+
     def test_a_method_starts_a_task_that_reports_back(self) -> None:
         pool = pool_of(1)
         boss = self.actor(pool, 0)

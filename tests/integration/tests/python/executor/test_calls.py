@@ -7,6 +7,7 @@ import collections
 import concurrent.futures as futures
 import contextlib
 import decimal
+import functools
 import io
 import itertools
 import multiprocessing
@@ -244,6 +245,28 @@ class Map(Case):
         self.assertEqual(list(pool.map(scaled[0], [1], keep=keep)), [2])
         with self.assertWarnsRegex(RuntimeWarning, "1 results in .* are not used"):
             self.assertEqual(list(pool.map(scaled[1], [1], keep=keep)), [3])
+
+    def test_keep_computes_again_what_depends_on_a_changed_file(self) -> None:
+        def add(common: Path, case: Any) -> Any:
+            case["out"].write_text("written")
+            return int(common.read_text()) + int(Path(case["in"]).read_text()), os.urandom(8)
+
+        def run() -> Any:
+            return list(pool_of(2).map(functools.partial(add, common), cases, keep=self.place / "keep"))
+
+        common, first, second = (self.place / name for name in ("common", "first", "second"))
+        for path in (common, first, second):
+            path.write_text("1")
+        cases = [{"in": str(path), "out": path.with_suffix(".out")} for path in (first, second)]
+        before = run()
+        self.assertEqual(run(), before)
+        second.write_text("20")
+        after = run()
+        self.assertEqual((after[0], after[1][0]), (before[0], 21))
+        self.assertEqual(run(), after)
+        common.write_text("300")
+        with self.assertWarnsRegex(RuntimeWarning, "not used"):
+            self.assertEqual([total for total, _ in run()], [301, 320])
 
     def test_keep_notices_another_decimal_context(self) -> None:
         def third(digits: int) -> str:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import importlib.util
-import re
+import textwrap
 import unittest
 
 import test_scripts
-from support import DEADLINE
 
 
 class State(test_scripts.ScriptCase):
@@ -84,7 +83,7 @@ class State(test_scripts.ScriptCase):
         """
         self.prints(script, "{1} | {1} | {1} | {1} | ('sum', 40)")
 
-    def test_a_setting_arrives_or_is_named(self) -> None:
+    def test_a_setting_arrives_or_the_task_that_uses_it_fails(self) -> None:
         modules = {
             "base": "import os, threading\nPID = os.getpid()\nLOCK = threading.Lock()\nNAMES = []\nGUARD = None\nSIZE = 1\ndef read(): return 1",
             "plugin": "import base\nbase.NAMES.append('plugin')\ndef size(default=base.SIZE): return default",
@@ -104,29 +103,151 @@ class State(test_scripts.ScriptCase):
                 __import__("late").VALUE = 2
                 warnings.simplefilter("error", FutureWarning)
             pool = Executor(1, initializer=load)
-            print(pool.submit(lambda: base.PID == installed.PID == os.getpid()).result(), pool.submit(lambda: (plugin.size(), base.NAMES)).result())
+            print(pool.submit(lambda: base.PID != installed.PID == os.getpid()).result(), pool.submit(lambda: (plugin.size(), base.NAMES)).result())
             import late
             warnings.simplefilter("ignore", BytesWarning)
             print(pool.submit(lambda: late.VALUE).result(), repr(pool.submit(warnings.warn, "soon", FutureWarning).exception()))
             for base.read in (lambda: 2, base.read):
                 print(pool.submit(lambda: base.read()).result())
+            print(pool.submit(lambda: base.LOCK.acquire()).result(), "base.GUARD does not reach" in str(pool.submit(lambda: base.GUARD.acquire()).exception()))
+            def guard(): base.GUARD = threading.Lock()
+            pool.shutdown()
+            print(Executor(1, initializer=guard).submit(lambda: base.GUARD.acquire()).result())
         """
-        out, err = self.start(script).communicate(timeout=DEADLINE)
-        self.assertEqual(out.splitlines(), ["True (2, ['plugin'])", "2 FutureWarning('soon')", "2", "1"], err)
-        self.assertEqual([line.split()[1] for line in err.splitlines() if "differs" in line], ["base.PID", "base.GUARD"])
+        self.prints(script, "True (2, ['plugin']) | 2 FutureWarning('soon') | 2 | 1 | True True | True")
 
-    def test_a_module_initialises_itself_in_each_process(self) -> None:
-        setter = "def scale(value):\n global SCALE\n SCALE = value"
-        lazy = "def use():\n global DONE\n if not DONE: sys.mark = 2\n DONE = True\n return sys.mark * SCALE + OWN[0] - os.getpid()"
-        (self.place / "lazy.py").write_text(f"import os, sys\nOWN = [os.getpid()]\nDONE = False\nSCALE = 1\n{setter}\n{lazy}")
+    def write_module(self, text: str) -> None:
+        (self.place / "own.py").write_text(textwrap.dedent(text))
+
+    def test_a_module_initialises_itself_in_each_process_unless_that_may_differ(self) -> None:
+        self.write_module("""
+            import ctypes, sqlite3, sys
+            from os import environ
+            LIBRARY = ctypes.CDLL("libm.so.6")
+            DONE = FILLED = False
+            ITEMS = []
+            BASE = CHOSEN = None
+            def use():
+                global DONE, BASE
+                if not DONE: sys.mark = 2
+                DONE = True
+                if BASE is None: BASE = sqlite3.connect(":memory:")
+                return sys.mark, BASE.total_changes, LIBRARY.abs(-3), "DC_SUBTASK" in environ
+            def fill():
+                global FILLED
+                if not FILLED: ITEMS.append(1)
+                FILLED = True
+                return ITEMS
+            def connect(path=":memory:"):
+                global CHOSEN
+                if CHOSEN is None: CHOSEN = sqlite3.connect(path)
+                return CHOSEN.total_changes
+        """)
         script = """
-            import lazy
-            lazy.scale(3)
-            print(lazy.use(), Executor(1).submit(lazy.use).result())
+            import own
+            own.use(), own.fill(), own.connect("other")
+            pool = Executor(1)
+            print(pool.submit(own.use).result())
+            print(*(str(pool.submit(function).exception()).split()[2] for function in (own.fill, own.connect)))
         """
-        out, err = self.start(script).communicate(timeout=DEADLINE)
-        self.assertEqual(out, "6 6\n", err)
-        self.assertIn("lazy.DONE differs", err)
+        self.prints(script, "(2, 0, 3, True) | own.FILLED own.CHOSEN")
+
+    @unittest.skipUnless(importlib.util.find_spec("numpy"), "needs numpy")
+    def test_tasks_have_the_data_of_modules_however_it_was_changed(self) -> None:
+        self.write_module("""
+            import contextvars, functools, numpy, threading
+            SCALE = 1
+            TABLE = numpy.ones(3_000_000)
+            numpy.save("mapped.npy", numpy.arange(3)) if not __import__("os").path.exists("mapped.npy") else None
+            MAPPED = numpy.load("mapped.npy", mmap_mode="r")
+            PRESETS = {"low": {"level": 1}, "high": {"level": 2}}
+            CHOSEN = PRESETS["low"]
+            mine = threading.local()
+            mode = contextvars.ContextVar("mode", default=1)
+            def load(text):
+                global SCALE
+                SCALE = int(text)
+            def counted(function):
+                calls = [0]
+                @functools.wraps(function)
+                def wrapper(step=0):
+                    calls[0] += step
+                    return calls[0]
+                return wrapper
+            @counted
+            def count(): pass
+            @functools.lru_cache
+            def options(name, *, kind=0): return {"order": 1}
+            @functools.singledispatch
+            def describe(value): return "any"
+            scaled = lambda: SCALE
+            class Model:
+                @staticmethod
+                @functools.lru_cache(None, typed=True)
+                def options(): return {"order": 1}
+            def look():
+                cached = options("a", kind=1), options("b"), Model.options()
+                return SCALE, int(TABLE[-1]), MAPPED.tolist(), PRESETS, CHOSEN, vars(mine), mode.get(), count(), cached, describe(1)
+        """)
+        script = """
+            import functools, own
+            @functools.lru_cache
+            def options(): return {}
+            scaled = own.scaled
+            def look(): return own.look(), options(), scaled()
+            changes = [
+                "own.load('10')", "own.options('a', kind=1)['order'] = 7", "own.TABLE *= 5", "own.MAPPED = own.MAPPED[1:]",
+                "vars(own).update(CHOSEN=own.PRESETS['high'])", "own.mine.size = 2", "own.mode.set(3)", "own.count(4)",
+                "own.Model.options()['order'] = 8", "options()['order'] = 9", "own.options.cache_clear()", "own.CHOSEN['level'] = 6",
+                "own.describe.register(int)(lambda value: 'int')", "own.load('11')",
+            ]
+            with Executor(1) as pool:
+                print([change for change in changes if exec(change) or pool.submit(look).result() != look()])
+            print(Executor(1).submit(look).result() == look())
+        """
+        self.prints(script, "[] | True")
+
+    def test_classes_that_refer_to_themselves(self) -> None:
+        script = """
+            import abc, collections, dataclasses
+            class Listing(abc.ABCMeta):
+                made = []
+                def __new__(meta, name, bases, members, **keywords):
+                    Listing.made.append(name)
+                    return super().__new__(meta, name, bases, members, **keywords)
+            class Model(metaclass=Listing):
+                known = []
+                def __init_subclass__(cls, label): Model.known.append((label, cls))
+            class Linear(Model, label="line"): pass
+            class Cubic(Linear, label="cube"): pass
+            @dataclasses.dataclass(frozen=True)
+            class Point:
+                x: int
+            Point.names = {Point(0): "origin"}
+            class Pair(collections.namedtuple("Pair", "a b")): pass
+            Pair.zero = Pair(0, 0)
+            class Shape: pass
+            class Circle(Shape): pass
+            def look():
+                known = [(label, kind.__name__, kind is Linear) for label, kind in Model.known]
+                return known, Listing.made, Point.names[Point(0)], Pair.zero, [kind.__name__ for kind in Shape.__subclasses__()]
+            pool = Executor(1)
+            print(pool.submit(lambda: Cubic.__name__).result(), pool.submit(look).result() == look())
+            class Square(Model, label="square"): pass
+            print(pool.submit(look).result() == look())
+        """
+        self.prints(script, "Cubic True | True")
+
+    def test_a_global_that_can_no_longer_be_pickled_is_not_used_as_it_was(self) -> None:
+        script = """
+            import threading
+            OPTIONS = {"size": 1}
+            pool = Executor(1)
+            print(pool.submit(lambda: OPTIONS["size"]).result())
+            OPTIONS.update(size=2, lock=threading.Lock())
+            print("could not be pickled" in str(pool.submit(lambda: OPTIONS["size"]).exception()))
+        """
+        self.prints(script, "1 | True")
 
     def test_workers_clear_the_caches_that_the_caller_clears(self) -> None:
         (self.place / "own.py").write_text("import functools\nSCALE = 2\n@functools.lru_cache\ndef read(): return SCALE")
@@ -150,11 +271,11 @@ class State(test_scripts.ScriptCase):
         """
         self.prints(script, "2 2 2 2 | 3 3 3 2 | 4 4 4 2")
 
-    def test_a_deleted_attribute_is_deleted_or_named(self) -> None:
+    def test_a_deleted_attribute_is_deleted(self) -> None:
         (self.place / "own.py").write_text("EARLY = LATE = HIDDEN = 1\ndef hook(): pass\nclass Model: rate = 1")
         script = """
             import own
-            def look(): return [name for name in ("EARLY", "LATE", "hook", "rate") if name in dir(own) + dir(own.Model)]
+            def look(): return [name for name in ("EARLY", "LATE", "HIDDEN", "hook", "rate") if name in dir(own) + dir(own.Model)]
             hook = own.hook
             del own.EARLY, own.hook, own.Model.rate, vars(own)["HIDDEN"]
             pool = Executor(1)
@@ -164,9 +285,7 @@ class State(test_scripts.ScriptCase):
             vars(own).update(EARLY=1, hook=hook)
             print(pool.submit(look).result())
         """
-        out, err = self.start(script).communicate(timeout=DEADLINE)
-        self.assertEqual(out.splitlines(), ["['LATE']", "[]", "['EARLY', 'hook']"], err)
-        self.assertEqual([line.split()[1] for line in err.splitlines() if "differs" in line], ["own.HIDDEN"])
+        self.prints(script, "['LATE'] | [] | ['EARLY', 'hook']")
 
     @unittest.skipUnless(importlib.util.find_spec("numpy"), "needs numpy")
     def test_a_new_equal_global_and_one_in_a_text_arrive(self) -> None:
@@ -179,39 +298,36 @@ class State(test_scripts.ScriptCase):
         """
         self.prints(script, "1 5 | 1 6 | 1 7")
 
-    def test_changes_that_cannot_arrive_are_named(self) -> None:
-        (self.place / "own.py").write_text("import functools, threading\nmine = threading.local()\n@functools.lru_cache\ndef settings(): return {}")
+    def test_an_actor_refuses_calls_after_a_change_of_its_globals(self) -> None:
         script = """
-            import own
-            chosen = own.settings()
-            chosen["size"] = 7
-            own.mine.size = scale = 1
+            scale, table = 1.0, [1]
             class Model:
-                def read(self): return scale
+                def read(self): return scale * table[0]
             pool = Executor(1)
             model = pool.actor(Model)
-            for scale in (2, 3):
-                model.read().result()
+            for scale, table[0] in [(float("1"), 1), (2.0, 1), (1.0, 3)]:
+                try: print(model.read().result())
+                except RuntimeError as error: print(str(error).split()[2])
         """
-        _, err = self.start(script).communicate(timeout=DEADLINE)
-        for part in ("own.settings() does not", "own.mine does not", "the global 'scale'"):
-            self.assertEqual(err.count(part), 1, err)
+        self.prints(script, "1.0 | 'scale' | 'table'")
 
     @unittest.skipUnless(importlib.util.find_spec("numpy"), "needs numpy")
-    def test_globals_that_share_memory_are_named(self) -> None:
+    def test_views_share_the_memory_of_their_base(self) -> None:
         script = """
             import numpy
-            whole = alias = numpy.zeros(100_000)
-            left, right = numpy.zeros((4, 2)).T
-            field = numpy.zeros(4)
-            parts = {"inner": field[1:3]}
+            field = numpy.zeros((4, 3), order="F")
+            parts = {"inner": field[1:3, ::-1]}
+            large = numpy.zeros(1_000_000)
+            head, tail, overlap = large[:10], large[-10:], large[5:15]
+            def write(view, value): view[-1] = value
+            def small(value): return write(parts["inner"], value) or (field[2, 0], parts["inner"][0, 0])
             pool = Executor(1)
-            for field[1] in (1, 2):
-                print(pool.submit(lambda: whole[0] + alias[0] + left[0] + right[0] + field[1] + parts["inner"][0]).result())
+            for field[1, 2] in (1, 2):
+                print(*pool.submit(small, 7).result())
+            print(pool.submit(lambda: head.base is not tail.base or head.base is None).result())
+            print(pool.submit(lambda: write(head, 3) or overlap[4]).result(), pool.submit(lambda: write(tail, 4) or large[-1]).result())
         """
-        out, err = self.start(script).communicate(timeout=DEADLINE)
-        self.assertEqual(out, "2.0\n4.0\n", err)
-        self.assertEqual(re.findall("arrays in (.*) share memory", err), ["'field' and 'parts'"])
+        self.prints(script, "7.0 1.0 | 7.0 2.0 | True | 3.0 4.0")
 
     def test_every_change_to_a_long_bound_list_is_undone(self) -> None:
         script = """

@@ -1,0 +1,66 @@
+"""The files that arguments name. A kept result is valid only while they are unchanged."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import stat
+import types
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, Dict, Iterable, Set, Tuple
+
+from ._pack import closure_of
+
+_PATH_MAX = 4096
+
+
+class _Texts(pickle.Pickler):
+    """Finds the strings and paths at any depth of a value, but not those of code and of the globals that it uses."""
+
+    def __init__(self, skipped: Tuple[type, ...]) -> None:
+        super().__init__(types.SimpleNamespace(write=id), 5)
+        self._skipped = (type, types.ModuleType, *skipped)
+        self._functions: Set[types.FunctionType] = set()
+        self.found: Set[str] = set()
+
+    def persistent_id(self, obj: Any) -> Any:
+        if isinstance(obj, (str, os.PathLike)):
+            self.found.add(os.fsdecode(obj))
+            return 0
+        if isinstance(obj, Future):
+            return [obj.result()]
+        if isinstance(obj, types.FunctionType):
+            is_new = obj not in self._functions
+            self._functions.add(obj)
+            return [obj.__defaults__, obj.__kwdefaults__, list(closure_of(obj).values())] if is_new else 0
+        return 0 if isinstance(obj, self._skipped) else None
+
+    def reducer_override(self, obj: Any) -> Any:
+        """Only the state counts: the names of attributes and of functions are no file names."""
+        with suppress(Exception):
+            reduced = obj.__reduce_ex__(5)
+            if not isinstance(reduced, str):
+                parts = [list(it.values()) if type(it) is dict else it for it in reduced[1:3]]
+                return list, (), [*parts, *(list(it) for it in reduced[3:5] if it is not None)]
+        return list, ()
+
+
+def paths_in(value: Any, skipped: Tuple[type, ...] = ()) -> Set[str]:
+    """What may be the name of a file, outside objects of the types that are `skipped`."""
+    if type(value) in (int, float):
+        return set()
+    texts = _Texts(skipped)
+    texts.dump(value)
+    return {text for text in texts.found if 0 < len(text) < _PATH_MAX}
+
+
+def versions(paths: Iterable[str], directory: str) -> Dict[str, str]:
+    """For those that are files: the size and the time of the last change."""
+    found = {}
+    for path in sorted(paths):
+        with suppress(OSError, ValueError):
+            status = os.stat(os.path.join(directory, path))
+            if stat.S_ISREG(status.st_mode):
+                found[path] = f"{status.st_size} {status.st_mtime_ns}"
+    return found

@@ -1,0 +1,28 @@
+"""Pickles a `threading.local` or a `ContextVar` with the value that it has in this thread."""
+
+from __future__ import annotations
+
+import contextvars
+import threading
+from contextlib import suppress
+from typing import Any, Dict
+
+
+def reduce(obj: Any) -> Any:
+    """NotImplemented for any other object."""
+    if issubclass(type(obj), threading.local):
+        return type(obj), (), dict(vars(obj))
+    if type(obj) is not contextvars.ContextVar:
+        return NotImplemented
+    values = {}
+    with suppress(LookupError):
+        values["value"] = obj.get()
+        values["default"] = contextvars.Context().run(obj.get)
+    return variable, (obj.name, values)
+
+
+def variable(name: str, values: Dict[str, Any]) -> Any:
+    made = contextvars.ContextVar(name, default=values["default"]) if "default" in values else contextvars.ContextVar(name)
+    if "value" in values:
+        made.set(values["value"])
+    return made
