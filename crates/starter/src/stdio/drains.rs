@@ -4,6 +4,7 @@
 use super::copy::OutputCopy;
 use super::files::{StreamFileError, write_all};
 use super::lines::LineSplitter;
+use super::long_lines::LongLines;
 use super::shared_file::SharedOutputFile;
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
@@ -67,6 +68,7 @@ struct DrainThread {
     rank: Rank,
     stderr: bool,
     lines: Option<LineSplitter>,
+    long_lines: LongLines,
     copy: Option<OutputCopy>,
     /// Bytes still to read. Set once the timeout for processes that hold the pipe open has expired.
     remaining_bytes: Option<usize>,
@@ -127,6 +129,7 @@ impl OutputDrains {
             rank: launch.rank,
             stderr,
             lines: if unbuffered { None } else { Some(LineSplitter::default()) },
+            long_lines: LongLines::default(),
             copy,
             remaining_bytes: None,
             is_truncated: false,
@@ -134,11 +137,7 @@ impl OutputDrains {
         let thread =
             std::thread::Builder::new().name("drain".to_owned()).stack_size(DRAIN_THREAD_STACK_BYTES);
         let run = move || {
-            let file = if let DrainTarget::File(file, _) = &target { Some(Arc::clone(file)) } else { None };
             let failed = drain.run(target).err();
-            file.and_then(|file| file.lock_warning())
-                .into_iter()
-                .for_each(|text| helper_events.push(HelperEvent::Notice(text)));
             helper_events.push(HelperEvent::Drained { key, failed });
         };
         thread.spawn(run).map_err(|_| Errno::EAGAIN)?;
@@ -274,8 +273,8 @@ impl DrainThread {
             self.activity.is_writing.store(false, Ordering::Relaxed);
         }
         let rest = self.lines.as_mut().map(LineSplitter::finish).unwrap_or_default();
-        if !rest.is_empty() {
-            self.write_to_file(&mut target, &rest)?;
+        if !rest.is_empty() || !self.long_lines.missing_ends().is_empty() {
+            self.write_to_file(&target, &self.frame(&rest))?;
         }
         // Nothing more is read, even if other processes still hold the pipe's other end.
         let Self { pipe, commits, subtask, attempt, is_truncated, copy, .. } = self;
@@ -359,29 +358,44 @@ impl DrainThread {
             }
             DrainTarget::File(..) => {}
         }
-        let Some(mut lines) = self.lines.take() else { return self.write_to_file(target, bytes) };
+        let Some(mut lines) = self.lines.take() else {
+            return self.write_to_file(target, &self.frame(bytes));
+        };
         let mut passed = Ok(());
         lines.push(bytes, |piece| {
             if passed.is_ok() {
-                passed = self.write_to_file(target, piece);
+                passed = self.write_when_line_is_whole(target, piece);
             }
         });
         self.lines = Some(lines);
         passed
     }
 
-    fn write_to_file(&self, target: &mut DrainTarget, bytes: &[u8]) -> Result<(), OutputStoreError> {
-        let DrainTarget::File(file, _) = target else { return Ok(()) };
+    fn frame(&self, bytes: &[u8]) -> OutputFrame {
         let Self { subtask, attempt, rank, stderr: is_stderr, .. } = *self;
-        file.append(&OutputFrame {
-            subtask,
-            attempt,
-            rank,
-            is_stderr,
-            is_last: false,
-            bytes: bytes.to_vec(),
-        })?;
-        Ok(())
+        OutputFrame { subtask, attempt, rank, is_stderr, is_last: false, bytes: bytes.to_vec() }
+    }
+
+    fn write_when_line_is_whole(
+        &mut self,
+        target: &DrainTarget,
+        bytes: &[u8],
+    ) -> Result<(), OutputStoreError> {
+        let piece = self.frame(bytes);
+        match self.long_lines.keep_if_unfinished(&piece) {
+            Ok(true) => Ok(()),
+            Ok(false) => self.write_to_file(target, &piece),
+            Err(error) => Err(OutputStoreError {
+                stage: LaunchStage::Output,
+                errno: Errno::EIO as i32,
+                text: error.to_string(),
+            }),
+        }
+    }
+
+    fn write_to_file(&mut self, target: &DrainTarget, piece: &OutputFrame) -> Result<(), OutputStoreError> {
+        let DrainTarget::File(file, _) = target else { return Ok(()) };
+        Ok(file.append(piece, &mut self.long_lines)?)
     }
 }
 

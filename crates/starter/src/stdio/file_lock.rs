@@ -11,8 +11,6 @@ use nix::sys::stat::fstat;
 use nix::unistd::ftruncate;
 use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The lock by which this node takes turns with others in writing an output file, and what it knows of the file's
 /// length.
@@ -25,27 +23,18 @@ pub struct SharedFileLock {
     since_ns: u64,
     /// The file's length after this node's last write; `None` before the first.
     len: Option<i64>,
-    lock_error: Option<Errno>,
-    /// Whether the user was warned that locking fails, for any file.
-    is_reported: Arc<AtomicBool>,
 }
 
 impl SharedFileLock {
     #[must_use]
-    pub fn new(reader: Option<File>, since_ns: u64, is_reported: Arc<AtomicBool>) -> Self {
-        Self { reader, since_ns, len: None, lock_error: None, is_reported }
+    pub fn new(reader: Option<File>, since_ns: u64) -> Self {
+        Self { reader, since_ns, len: None }
     }
 
     /// Whether the file may still have the output of an earlier job.
     #[must_use]
     pub fn may_have_stale_content(&self) -> bool {
         self.since_ns > 0
-    }
-
-    /// Returns the error from locking the output file, unless the user was already warned.
-    #[must_use]
-    pub fn unreported_error(&self) -> Option<Errno> {
-        self.lock_error.filter(|_| !self.is_reported.swap(true, Ordering::Relaxed))
     }
 
     /// Locks the shared output file and calls `write`, which appends and returns how many bytes. `cursor` is corrected
@@ -59,8 +48,8 @@ impl SharedFileLock {
         cursor: &mut LineCursor,
         write: impl FnOnce(&mut LineCursor) -> nix::Result<usize>,
     ) -> nix::Result<()> {
-        // If locking fails, write anyway: two nodes rarely write at the same moment.
-        self.lock_error = set_lock(fd, libc::F_WRLCK).err();
+        // Without locks only the job's first node gets here, and it has the file to itself.
+        let _ = set_lock(fd, libc::F_WRLCK);
         let written = self.refresh_len(fd, cursor).and_then(|len| Ok(len + write(cursor)? as i64));
         self.len = written.ok();
         let _ = set_lock(fd, libc::F_UNLCK);
@@ -86,6 +75,11 @@ impl SharedFileLock {
     }
 }
 
+/// Fails if the file's file system has no locks.
+pub fn check_lockable(fd: &OwnedFd) -> nix::Result<()> {
+    fcntl(fd, FcntlArg::F_OFD_GETLK(&mut whole_file_lock(libc::F_WRLCK))).map(drop)
+}
+
 /// Waits for the lock, or releases it.
 fn set_lock(fd: &OwnedFd, kind: libc::c_int) -> nix::Result<()> {
     loop {
@@ -107,7 +101,7 @@ mod tests {
     /// writers.
     fn open(path: &Path, since_ns: u64) -> (SharedFileLock, OwnedFd) {
         let file = File::options().read(true).write(true).open(path).unwrap();
-        let file_lock = SharedFileLock::new(Some(File::open(path).unwrap()), since_ns, Arc::default());
+        let file_lock = SharedFileLock::new(Some(File::open(path).unwrap()), since_ns);
         (file_lock, file.into())
     }
 
@@ -153,10 +147,6 @@ mod tests {
         append(&mut two, &two_fd, "a line\n");
         append(&mut one, &one_fd, "another\n");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "cut off\na line\nanother\n");
-        assert!(
-            !one.may_have_stale_content()
-                && !two.may_have_stale_content()
-                && one.unreported_error().is_none()
-        );
+        assert!(!one.may_have_stale_content() && !two.may_have_stale_content());
     }
 }

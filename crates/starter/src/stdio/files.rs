@@ -2,7 +2,7 @@
 //! has ended. A file is truncated at most once in a job's life; after that it is appended to, after a line
 //! that says where the new output starts. `--open-mode` replaces these rules.
 
-use super::file_lock::SharedFileLock;
+use super::file_lock::{SharedFileLock, check_lockable};
 use super::label::LineCursor;
 use super::old_output;
 use super::private_dirs::PrivateDirs;
@@ -23,7 +23,6 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -112,8 +111,6 @@ pub struct StreamFiles {
     /// File names without a subtask number that this starter has opened: one, or one per rank slot.
     opened_names: HashSet<Vec<u8>>,
     shared: HashMap<Vec<u8>, Weak<SharedOutputFile>>,
-    /// Whether the user was warned that files cannot be locked.
-    is_lock_error_reported: Arc<AtomicBool>,
     private_dirs: PrivateDirs,
 }
 
@@ -154,7 +151,6 @@ impl StreamFiles {
             ranks: hello.ranks,
             opened_names: HashSet::new(),
             shared: HashMap::new(),
-            is_lock_error_reported: Arc::default(),
             private_dirs: PrivateDirs::new(hello),
             plan: plan.clone(),
         }
@@ -339,11 +335,17 @@ impl StreamFiles {
         let is_regular = matches!(fstat(&fd), Ok(stat) if file_type(stat.st_mode) == SFlag::S_IFREG);
         let file_lock = if !is_node_private && is_regular {
             let since_ns = if let TruncatePolicy::TruncateIfOlder(since_ns) = old { since_ns } else { 0 };
-            Some(SharedFileLock::new(
-                reopen_for_reading(&fd, name),
-                since_ns,
-                Arc::clone(&self.is_lock_error_reported),
-            ))
+            // A job on a single node needs no lock.
+            if self.names.node > 0
+                && self.ranks > 1
+                && let Err(errno) = check_lockable(&fd)
+            {
+                let mut error = StreamFileError::new("lock", name, errno);
+                error.text +=
+                    "; several nodes would lose lines there: %N in its name gives each a file of its own";
+                return Err(error);
+            }
+            Some(SharedFileLock::new(reopen_for_reading(&fd, name), since_ns))
         } else {
             None
         };
@@ -353,6 +355,20 @@ impl StreamFiles {
         self.shared.retain(|_, file| file.strong_count() > 0);
         self.shared.insert(name.to_vec(), Arc::downgrade(&file));
         Ok(file)
+    }
+
+    /// Appends a line of dc to the file of an attempt's standard error, if it has one. Failures are ignored, because
+    /// dcrun gets the line too.
+    pub fn append_to_stderr_file(&self, launch: &AttemptLaunch, line: &str) {
+        let Some(pattern) = &self.stderr else { return };
+        let Ok(name) = self.expand_name(pattern, launch) else { return };
+        if let Some(file) = self.shared.get(&name).and_then(Weak::upgrade) {
+            let _ = file.start_stream(Some(line));
+        } else if let Ok(fd) = open_for_writing(&name, false) {
+            let lock = SharedFileLock::new(reopen_for_reading(&fd, &name), 0);
+            let _ = SharedOutputFile::new(&name, None, fd, LineCursor::Start, Some(lock))
+                .start_stream(Some(line));
+        }
     }
 
     /// Opens the file for an attempt's standard input; `None`: it gets /dev/null.

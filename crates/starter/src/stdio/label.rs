@@ -4,7 +4,7 @@
 use dc_model::wire::OutputFrame;
 use dc_model::{Attempt, SubtaskId};
 
-type LineOwner = (SubtaskId, Attempt, bool);
+pub(super) type LineOwner = (SubtaskId, Attempt, bool);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum LineCursor {
@@ -68,7 +68,7 @@ impl LineCursor {
     }
 }
 
-fn line_owner(piece: &OutputFrame) -> LineOwner {
+pub(super) fn line_owner(piece: &OutputFrame) -> LineOwner {
     (piece.subtask, piece.attempt, piece.is_stderr)
 }
 

@@ -6,6 +6,7 @@ pub(super) mod file_lock;
 pub(super) mod files;
 pub mod label;
 pub(super) mod lines;
+pub mod long_lines;
 pub mod old_output;
 pub(super) mod output_socket;
 pub(super) mod pipes;

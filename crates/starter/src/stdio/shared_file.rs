@@ -3,7 +3,9 @@
 use super::file_lock::SharedFileLock;
 use super::files::{StreamFileError, write_all};
 use super::label::LineCursor;
+use super::long_lines::LongLines;
 use dc_model::wire::OutputFrame;
+use nix::errno::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -20,7 +22,6 @@ pub struct SharedOutputFile {
 struct SharedFileState {
     fd: OwnedFd,
     cursor: LineCursor,
-    buffer: Vec<u8>,
     file_lock: Option<SharedFileLock>,
 }
 
@@ -34,7 +35,7 @@ impl SharedOutputFile {
         cursor: LineCursor,
         file_lock: Option<SharedFileLock>,
     ) -> Self {
-        let inner = SharedFileState { fd, cursor, buffer: Vec::new(), file_lock };
+        let inner = SharedFileState { fd, cursor, file_lock };
         Self { name: name.to_vec(), label, inner: Mutex::new(inner) }
     }
 
@@ -44,51 +45,50 @@ impl SharedOutputFile {
         if mark.is_none() && !matches!(&self.inner().file_lock, Some(lock) if lock.may_have_stale_content()) {
             return Ok(());
         }
-        self.write(|cursor, out, _| {
+        self.write(|cursor, fd, _| {
+            let mut out = Vec::new();
             if let Some(mark) = mark {
-                cursor.terminate_line(out);
+                cursor.terminate_line(&mut out);
                 out.extend_from_slice(mark.as_bytes());
             }
+            write_all(fd, &out).map(|()| out.len())
         })
     }
 
-    /// Appends a piece of output.
-    pub fn append(&self, piece: &OutputFrame) -> Result<(), StreamFileError> {
-        self.write(|cursor, out, is_locked| match self.label {
-            Some(width) => cursor.append_labelled(out, piece, width),
-            None if is_locked => cursor.append_separated(out, piece),
-            None => cursor.append_plain(out, piece),
+    /// Appends a piece of output, after what `long_lines` has kept of its line. No other stream comes between them.
+    pub fn append(&self, piece: &OutputFrame, long_lines: &mut LongLines) -> Result<(), StreamFileError> {
+        self.write(|cursor, fd, is_locked| {
+            let mut out = Vec::new();
+            let mut written = 0;
+            let completed = long_lines.complete(piece, |piece| {
+                out.clear();
+                match self.label {
+                    Some(width) => cursor.append_labelled(&mut out, piece, width),
+                    None if is_locked => cursor.append_separated(&mut out, piece),
+                    None => cursor.append_plain(&mut out, piece),
+                }
+                written += out.len();
+                Ok(write_all(fd, &out)?)
+            });
+            completed.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?;
+            Ok(written)
         })
-    }
-
-    /// Returns a warning for the user if the output file could not be locked; only the first time.
-    #[must_use]
-    pub fn lock_warning(&self) -> Option<String> {
-        let errno = self.inner().file_lock.as_ref().and_then(SharedFileLock::unreported_error)?;
-        let error = StreamFileError::new("lock", &self.name, errno);
-        Some(format!(
-            "{}; where several nodes write it at once, lines may be lost: %N in its name gives each a file of its own",
-            error.text
-        ))
     }
 
     fn inner(&self) -> MutexGuard<'_, SharedFileState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self, add: impl FnOnce(&mut LineCursor, &mut Vec<u8>, bool)) -> Result<(), StreamFileError> {
+    /// Calls `add` while no one else writes. It returns how many bytes it has appended.
+    fn write(
+        &self,
+        add: impl FnOnce(&mut LineCursor, &OwnedFd, bool) -> nix::Result<usize>,
+    ) -> Result<(), StreamFileError> {
         let mut inner = self.inner();
-        let SharedFileState { fd, cursor, buffer, file_lock } = &mut *inner;
-        buffer.clear();
+        let SharedFileState { fd, cursor, file_lock } = &mut *inner;
         let written = match file_lock {
-            None => {
-                add(cursor, buffer, false);
-                write_all(fd, buffer)
-            }
-            Some(file_lock) => file_lock.write_locked(fd, cursor, |cursor| {
-                add(cursor, buffer, true);
-                write_all(fd, buffer).map(|()| buffer.len())
-            }),
+            None => add(cursor, fd, false).map(drop),
+            Some(file_lock) => file_lock.write_locked(fd, cursor, |cursor| add(cursor, fd, true)),
         };
         written.map_err(|errno| StreamFileError::new("write", &self.name, errno))
     }

@@ -99,20 +99,24 @@ fn very_long_line_is_output_intact() {
     );
 }
 
-/// Interleaved pieces of two ranks' long lines are told apart by labels.
 #[test]
-fn labels_separate_long_lines_of_several_ranks() {
-    let test_dir = TestDir::new();
-    let script = r#"i=0; while [ $i -lt 300 ]; do printf '%01023d%d' $i $DC_SUBTASK; i=$((i+1)); done; echo"#;
-    let done = test_dir.dcrun("-q -l -n 3 --oversubscribe").shell_kernel(script).run().assert_status(0);
-    let mut lines = BTreeMap::<u32, String>::new();
-    for line in done.stdout_text().lines() {
-        let (rank, piece) = line.split_once(": ").unwrap_or_else(|| panic!("no label: {} bytes", line.len()));
-        lines.entry(rank.parse().unwrap()).or_default().push_str(piece);
-    }
-    for rank in 0..3 {
-        let expected = (0..300).map(|i| format!("{i:01023}{rank}")).collect::<String>();
-        assert!(lines[&rank] == expected, "rank {rank}: {} bytes", lines[&rank].len());
+fn long_lines_of_several_ranks_stay_whole() {
+    // Each rank waits within its line until the others are within theirs.
+    let script = r#"half() { head -c 700000 /dev/zero | tr '\0' $DC_SUBTASK; }
+        half; touch half$DC_SUBTASK; until [ -e half0 ] && [ -e half1 ] && [ -e half2 ]; do sleep 0.01; done
+        half; echo"#;
+    for options in ["", "-l", "-o all", "-l -o all"] {
+        let test_dir = TestDir::new();
+        let command = test_dir.dcrun(&format!("-q -n 3 --oversubscribe {options}")).shell_kernel(script);
+        let printed = command.run().assert_status(0).stdout_text();
+        let text = std::fs::read_to_string(test_dir.path("all")).unwrap_or(printed);
+        let mut lines = Vec::from_iter(text.lines());
+        lines.sort_unstable();
+        let expected = (0..3).map(|rank| {
+            let label = if options.contains("-l") { format!("{rank}: ") } else { String::new() };
+            label + &rank.to_string().repeat(1_400_000)
+        });
+        assert!(expected.eq(lines.iter().copied()), "{options}: {} lines", lines.len());
     }
 }
 

@@ -68,6 +68,8 @@ pub enum EventSink {
 pub(crate) struct ConsoleOptions {
     /// The number of ranks, if each line is to be prefixed with its rank.
     pub label: Option<u32>,
+    /// Whether a line is held back until it is whole, however long it is.
+    pub joins_long_lines: bool,
     pub redirects: crate::request::StreamRedirects,
     pub style: ProgressDisplay,
     pub events: EventSink,

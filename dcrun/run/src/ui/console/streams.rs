@@ -3,6 +3,7 @@
 
 use dc_model::wire::OutputFrame;
 use dc_starter::stdio::label::LineCursor;
+use dc_starter::stdio::long_lines::LongLines;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::fstat;
@@ -11,6 +12,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// An unterminated last line up to this length is held back while the progress bar is drawn.
 const PARTIAL_LINE_BYTES_MAX: usize = 256 << 10;
+/// A buffer of this length is written at once. Only a long line makes it grow so far.
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct ConsoleStreams {
@@ -23,6 +26,8 @@ pub(crate) struct ConsoleStreams {
     /// The first failure to write standard output, until it is taken.
     failure: Option<io::Error>,
     has_rank_output: bool,
+    /// `None` if the pieces of a long line are passed on as they come.
+    long_lines: Option<LongLines>,
     pub hadoop_counters: crate::map::counters::HadoopCounters,
 }
 
@@ -48,18 +53,50 @@ impl ConsoleStreams {
             label,
             failure,
             has_rank_output: false,
+            long_lines: None,
             hadoop_counters: Default::default(),
         }
     }
 
-    /// Appends a piece of a rank's output.
+    pub(crate) fn join_long_lines(&mut self) {
+        self.long_lines = Some(LongLines::default());
+    }
+
+    /// Appends a piece of a rank's output, once its line is whole.
     pub(crate) fn push_rank_output(&mut self, piece: &OutputFrame) {
         self.has_rank_output |= !piece.bytes.is_empty();
+        let Some(mut long_lines) = self.long_lines.take() else { return self.append(piece) };
+        let pushed = long_lines.keep_if_unfinished(piece).and_then(|is_kept| {
+            if is_kept {
+                return Ok(());
+            }
+            long_lines.complete(piece, |piece| {
+                self.append(piece);
+                Ok(())
+            })
+        });
+        match pushed {
+            Ok(()) => self.long_lines = Some(long_lines),
+            Err(error) => _ = self.failure.get_or_insert(error),
+        }
+    }
+
+    /// Appends the lines whose streams have broken off, as with a lost node.
+    pub(crate) fn end_long_lines(&mut self) {
+        for end in self.long_lines.as_ref().map(LongLines::missing_ends).unwrap_or_default() {
+            self.push_rank_output(&end);
+        }
+    }
+
+    fn append(&mut self, piece: &OutputFrame) {
         let label = self.label;
         let (buffer, cursor) = self.buffer_for(piece.is_stderr);
         match label {
             Some(width) => cursor.append_labelled(buffer, piece, width),
             None => cursor.append_plain(buffer, piece),
+        }
+        if buffer.len() > BUFFER_BYTES_MAX {
+            self.flush(false);
         }
     }
 

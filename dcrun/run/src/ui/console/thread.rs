@@ -51,11 +51,15 @@ struct StarterOutputStream {
 impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     pub(super) fn new(setup: ConsoleOptions, commands: Mailbox<ConsoleCommand>, on_event: F) -> Self {
         let (out, err): (BorrowedFd<'static>, BorrowedFd<'static>) = stdout_and_stderr_fds();
+        let mut streams = ConsoleStreams::new(out, err, setup.label.map(label::label_width));
+        if setup.joins_long_lines {
+            streams.join_long_lines();
+        }
         Self {
             commands,
             on_event,
             redirects: setup.redirects,
-            streams: ConsoleStreams::new(out, err, setup.label.map(label::label_width)),
+            streams,
             style: setup.style,
             bar: None,
             shown_work: None,
@@ -84,6 +88,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
                 self.print_message(text);
             }
             if finish {
+                self.streams.end_long_lines();
                 self.bar.take().iter().for_each(TerminalProgressBar::clear);
             }
             self.flush();
@@ -214,6 +219,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
             Err(_) => {}
         }
         self.sources.pop_front();
+        self.streams.end_long_lines();
         true
     }
 

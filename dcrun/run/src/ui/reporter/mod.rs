@@ -169,8 +169,16 @@ impl Reporter {
         let ranks = record.options.ranks;
         let time_limit = time_limit::TimeLimitTracker::new(run_options.requeues);
         let label = if run_options.label { Some(ranks) } else { None };
-        let setup =
-            console::ConsoleOptions { label, redirects: run_options.redirects, style, events, started_at };
+        // The output of a single subtask has no other to mix with, and may be a stream without lines.
+        let joins_long_lines = !run_options.unbuffered && (ranks > 1 || record.subtasks.len() > 1);
+        let setup = console::ConsoleOptions {
+            label,
+            joins_long_lines,
+            redirects: run_options.redirects,
+            style,
+            events,
+            started_at,
+        };
         Ok(Self {
             console: ConsoleHandle::start(setup, move |what| {
                 console_mailbox.push(ReporterMessage::Console(what))
