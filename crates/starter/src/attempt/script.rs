@@ -128,17 +128,19 @@ impl BatchScriptState {
     pub fn prepare_tmpdirs(&mut self, job: &mut StarterJob, job_dir: &Path, control: &mut ControlSocket) {
         self.tmpdirs = ScriptTmpDirs::new(&job.hello, job_dir);
         self.shm_watch = ShmFileWatch::start(&job.hello);
-        for name in self.tmpdirs.iter().flat_map(ScriptTmpDirs::variable_names) {
+        let private_names = Vec::from_iter(self.tmpdirs.iter().flat_map(ScriptTmpDirs::variable_names));
+        for name in &private_names {
             job.env.set_shared_path_var(name, None);
         }
+        // The script's directory lies in the user's, which therefore comes first.
+        if !private_names.contains(&"TMPDIR")
+            && let Err(error) = tmpdir::create_submitters_tmpdir(&job.hello)
+        {
+            job.env.set_shared_path_var("TMPDIR", Some(Path::new("/tmp")));
+            control.send_notice(format!("cannot make the job's TMPDIR, so it is /tmp: {error}"));
+        }
         match StepTmpDir::create(&job.hello) {
-            Ok(None) if job.is_script() => {}
-            Ok(None) => {
-                if let Err(error) = tmpdir::create_submitters_tmpdir(&job.hello) {
-                    job.env.set_shared_path_var("TMPDIR", Some(Path::new("/tmp")));
-                    control.send_notice(format!("cannot make the job's TMPDIR, so it is /tmp: {error}"));
-                }
-            }
+            Ok(None) => {}
             Ok(Some(dir)) => {
                 for name in StepTmpDir::variable_names(&job.hello) {
                     job.env.set_shared_path_var(name, Some(dir.path()));

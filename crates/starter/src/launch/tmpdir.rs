@@ -217,7 +217,10 @@ pub fn drop_missing_runtime_dir(hello: &mut StarterHello) {
 pub fn create_submitters_tmpdir(hello: &StarterHello) -> io::Result<()> {
     let Some(given) = env_value(&hello.env, "TMPDIR") else { return Ok(()) };
     let dir = path_from_bytes(given);
-    if dir.is_absolute() && matches!(dir.try_exists(), Ok(false)) {
+    // A step's directory must be made by the code that also removes it.
+    let of_script = env_value(&hello.env, TMPDIR_VARIABLES[0]).map(path_from_bytes);
+    let is_in_script = matches!(of_script, Some(of_script) if dir.starts_with(of_script));
+    if dir.is_absolute() && !is_in_script && matches!(dir.try_exists(), Ok(false)) {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
     Ok(())

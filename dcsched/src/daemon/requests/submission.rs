@@ -332,6 +332,16 @@ pub struct HelloSettings<'a> {
     pub version: u16,
 }
 
+/// Tells a script's starter to leave TMPDIR alone, if the user has set it and not the script that has submitted this one.
+fn keep_own_tmpdir(env: &mut Vec<Vec<u8>>) {
+    let Some(given) = tmpdir::env_value(env, "TMPDIR").filter(|given| !given.is_empty()) else { return };
+    let of_outer_script = tmpdir::env_value(env, tmpdir::TMPDIR_VARIABLES[0]);
+    let is_inherited = matches!(of_outer_script, Some(directory) if given.starts_with(directory));
+    if !is_inherited && tmpdir::env_value(env, tmpdir::KEEP_TMPDIR_VARIABLE).is_none() {
+        env.push(format!("{}=1", tmpdir::KEEP_TMPDIR_VARIABLE).into_bytes());
+    }
+}
+
 /// Encodes the `Hello` frame that a job's starter receives first. Its spool path is empty where each node has a
 /// directory of its own. `fresh` means the job's first starter on this node; `place` is the starter's place in the job.
 #[must_use]
@@ -355,6 +365,9 @@ pub fn encode_starter_hello(
     if matches!(memory, ScriptMemoryLimit::Own) {
         // A script may have no time limit, and often leaves a monitor loop.
         hello.host.linger_ms = hello.host.linger_ms.min(dc_model::job::JobOptions::default().grace_ms);
+    }
+    if matches!(memory, ScriptMemoryLimit::Own) {
+        keep_own_tmpdir(&mut hello.env);
     }
     if !matches!(memory, ScriptMemoryLimit::OfParent(..)) {
         tmpdir::strip_script_tmpdir(&mut hello.env);
