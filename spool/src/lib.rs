@@ -11,6 +11,7 @@ pub mod journal;
 pub mod kernel;
 pub mod layout;
 pub mod lock;
+pub mod pending_state;
 #[cfg(test)]
 mod power_cut_tests;
 pub mod progress;

@@ -4,6 +4,9 @@
 use dc_model::job::JobRecord;
 use dc_spool::checkpoint::SAVED_SETS_VARIABLE;
 use dc_spool::layout;
+use dc_spool::pending_state::{
+    AWAITS_MERGE_VARIABLE, SAVE_STATE_VARIABLE, SaveStateError, commit_state_of_job,
+};
 use dc_sys::files::escaped;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -11,7 +14,6 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 const START_VARIABLE: &str = "DC_START_FROM";
-const SAVE_VARIABLE: &str = "DC_SAVE_STATE";
 const DIRECTORY_VARIABLE: &str = "DC_ARRAYS_DIR";
 
 #[derive(Debug, Error)]
@@ -26,8 +28,6 @@ pub enum ChainError {
     SameDirectory,
     #[error("--save-state: cannot make {}: {source}", escaped(path))]
     Directory { path: PathBuf, source: std::io::Error },
-    #[error("--save-state: this job has left no state in {}: its kernel must call dc_state and dc_finish", escaped(.0))]
-    NotSaved(PathBuf),
 }
 
 /// The options by which one run goes on from another.
@@ -58,14 +58,15 @@ pub(crate) fn set_variable(record: &mut JobRecord, name: &str, value: impl AsRef
 
 /// Whether an entry of the environment is one that this module has set, which every later run keeps.
 pub(crate) fn is_own_variable(entry: &[u8]) -> bool {
-    let names = [START_VARIABLE, SAVE_VARIABLE, DIRECTORY_VARIABLE, SAVED_SETS_VARIABLE];
+    let names =
+        [START_VARIABLE, SAVE_STATE_VARIABLE, AWAITS_MERGE_VARIABLE, DIRECTORY_VARIABLE, SAVED_SETS_VARIABLE];
     names.iter().any(|name| value_of(entry, name).is_some())
 }
 
 impl ChainOptions {
     pub(crate) fn of_job(record: &JobRecord) -> Self {
         let [save_state, start_from] =
-            [SAVE_VARIABLE, START_VARIABLE].map(|name| path_in(record, name).map(Path::to_owned));
+            [SAVE_STATE_VARIABLE, START_VARIABLE].map(|name| path_in(record, name).map(Path::to_owned));
         Self { save_state, start_from }
     }
 
@@ -93,20 +94,20 @@ impl ChainOptions {
         if start.and_then(|start| start.canonicalize().ok()) == Some(real) {
             return Err(ChainError::SameDirectory);
         }
-        set_variable(record, SAVE_VARIABLE, path);
+        set_variable(record, SAVE_STATE_VARIABLE, path);
+        if !record.options.merges.is_empty() {
+            set_variable(record, AWAITS_MERGE_VARIABLE, "1");
+        }
         Ok(())
     }
 }
 
-/// Fails if a job with `--save-state` has succeeded without saving.
-pub(crate) fn check_state_saved(record: &JobRecord) -> Result<(), ChainError> {
-    let Some(directory) = path_in(record, SAVE_VARIABLE) else { return Ok(()) };
-    let uuid = record.uuid.to_string();
-    let mut files = directory.read_dir().into_iter().flatten().flatten();
-    if files.any(|file| file.file_name().as_bytes().starts_with(uuid.as_bytes())) {
-        return Ok(());
+/// Replaces the state in the directory of `--save-state` by that of a job whose merge has succeeded.
+pub(crate) fn commit_state(record: &JobRecord) -> Result<(), SaveStateError> {
+    match path_in(record, SAVE_STATE_VARIABLE) {
+        Some(directory) => commit_state_of_job(directory, record.uuid),
+        None => Ok(()),
     }
-    Err(ChainError::NotSaved(directory.to_owned()))
 }
 
 fn directory_beside(record: &JobRecord) -> PathBuf {

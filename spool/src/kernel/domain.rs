@@ -86,6 +86,25 @@ impl Kernel {
         Ok(self.read_coordinates(DomainCoordinates::cell_positions)?.unwrap_or_default().concat())
     }
 
+    /// Identifies the domain's coordinates and their order; `None` if its file has none.
+    ///
+    /// # Errors
+    /// When there is no domain, or its file cannot be read.
+    pub fn coordinates_hash(&mut self) -> Result<Option<u64>, KernelError> {
+        // Files store the same grid in single or double precision. Adding 0 gives -0 the bytes of 0.
+        let rounded = |number: &f64| (*number as f32 + 0.0).to_le_bytes();
+        let mut bytes = Vec::new();
+        for axis in self.read_coordinates(DomainCoordinates::axes)? {
+            if !axis.numbers.is_empty() || !axis.texts.is_empty() {
+                bytes.push(u8::from(axis.direction == Some(MapDirection::X)));
+                bytes.extend(axis.numbers.iter().flat_map(rounded));
+                bytes.extend(axis.texts.join("\0").into_bytes());
+            }
+        }
+        bytes.extend(self.cell_coordinates()?.iter().flat_map(rounded));
+        Ok(if bytes.is_empty() { None } else { Some(dc_sys::hash::hash64(&bytes)) })
+    }
+
     fn read_coordinates<T: Default>(
         &mut self,
         read: impl FnOnce(&mut DomainCoordinates) -> Result<T, DomainError>,

@@ -7,8 +7,14 @@ use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use dc_host::launch::ProcessLaunchError;
 use dc_host::process::syscalls::ProcessTermination;
+use dc_model::node::tmpdir::env_value;
 use dc_model::wire::AttemptLaunch;
-use dc_model::{LaunchStage, Outcome, Restart};
+use dc_model::{Attempt, LaunchStage, Outcome, Restart};
+use dc_spool::pending_state::{AWAITS_MERGE_VARIABLE, PendingState, SAVE_STATE_VARIABLE};
+use nix::errno::Errno;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::time::Duration;
 
 pub fn exit_outcome(end: ProcessTermination) -> Outcome {
@@ -62,6 +68,15 @@ pub fn collect(
             job.start_pruner();
         }
     }
+    if report.outcome.is_success()
+        && !report.stopped
+        && is_of_gang
+        && let Some(state) = pending_state(job, attempt)
+        && let Err(error) = state.on_subtask_succeeded(subtask)
+    {
+        control.send_notice(error.to_string());
+        report.outcome = Outcome::NotLaunched { stage: LaunchStage::Result, errno: Errno::ENODATA as i32 };
+    }
     if !report.outcome.is_success() {
         lookups.request_last_checkpoint(job.spool_and_uuid(), key, (subtask, attempt), is_of_gang);
         return None;
@@ -76,6 +91,15 @@ pub fn collect(
     }
     job.pruner.on_subtask_idle(subtask);
     Some(AttemptEvent::Found)
+}
+
+/// The state of `--save-state` that waits for the ranks of this attempt, and for nothing else.
+fn pending_state(job: &StarterJob, attempt: Attempt) -> Option<PendingState> {
+    let directory = env_value(&job.hello.env, SAVE_STATE_VARIABLE)?;
+    if env_value(&job.hello.env, AWAITS_MERGE_VARIABLE) == Some(b"1") {
+        return None;
+    }
+    Some(PendingState::new(Path::new(OsStr::from_bytes(directory)), job.uuid, attempt))
 }
 
 /// Adds the last checkpoint of an attempt that has not succeeded, which was written `age` ago.

@@ -72,9 +72,16 @@ impl<B: Backend> RunLoop<B> {
         }
     }
 
-    pub(super) fn on_merged(&mut self, end: MergeOutcome) {
+    pub(super) fn on_merged(&mut self, mut end: MergeOutcome) {
         let reporter = self.backend.reporter();
         reporter.on_merge_ended();
+        // The verdict ends the job, and starts those that wait for its state.
+        if matches!(&end, MergeOutcome::Ended(Ok(_), refused) if refused.is_empty())
+            && reporter.job.durable().phase == JobPhase::Merging
+            && let Err(error) = crate::arrays::commit_state(&reporter.record)
+        {
+            end = MergeFailure::local(error.to_string()).into();
+        }
         let verdict = match end {
             // The job keeps waiting for a dcrun that can merge it.
             MergeOutcome::Ended(Err(failed), _) if is_watcher_local_failure(reporter, &failed) => {

@@ -88,13 +88,7 @@ impl<B: Backend> RunLoop<B> {
         );
         let RunExitSummary { status, is_kept, advice } = self.backend.finish(Some(status));
         let reporter = self.backend.reporter();
-        let mut is_unsaved = status == exit::OK && saved.save_cost_error.is_some();
-        if status == exit::OK
-            && let Err(error) = crate::arrays::check_state_saved(&reporter.record)
-        {
-            reporter.print(error.to_string());
-            is_unsaved = true;
-        }
+        let is_unsaved = status == exit::OK && saved.save_cost_error.is_some();
         let status = reporter.final_exit_status(if is_unsaved { exit::DC_ERROR } else { status });
         let (status, advice) = match reporter.finish_step(status) {
             // The tasks' success does not make up for dropped output.

@@ -68,6 +68,14 @@ pub enum ArrayError {
     OtherState { path: PathBuf, saved: String, declared: String },
     #[error("{} was written for other effective cells: give the domain of that run", escaped(.0))]
     OtherDomain(PathBuf),
+    #[error("{} was written for other coordinates, or another order of them: give the domain of that run", escaped(.0))]
+    OtherCoordinates(PathBuf),
+    #[error(
+        "the state would be saved as step {0}, before the last: report the step at which the model ends with dc_step(step, step)"
+    )]
+    UnreportedStep(u64),
+    #[error(transparent)]
+    SaveState(#[from] dc_spool::pending_state::SaveStateError),
     #[error("the checkpoint {} has no named arrays: use the kernel that wrote it", escaped(.0))]
     NotByCell(PathBuf),
     #[error(

@@ -93,6 +93,9 @@ pub struct StateHeader {
     pub file_prefix: String,
     /// In the state of a finished run on a mesh: the number of cells in each piece.
     pub mesh_cells: Vec<usize>,
+    /// Identifies the coordinates of the domain's file, if it has any and the job saves its last state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordinates_hash: Option<u64>,
 }
 
 impl StateHeader {

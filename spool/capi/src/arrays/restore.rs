@@ -28,7 +28,7 @@ struct Overlap {
 }
 
 impl SavedState {
-    pub fn find(kernel: &Kernel, blocks: &Blocks) -> Result<Option<Self>, ArrayError> {
+    pub fn find(kernel: &mut Kernel, blocks: &Blocks) -> Result<Option<Self>, ArrayError> {
         let checkpoint = &blocks.own_subtasks()[0].restart_from;
         let name = checkpoint.as_ref().and_then(|path| path.file_name()).unwrap_or_default();
         blocks.mpi().check_same(name.as_encoded_bytes(), "their checkpoint")?;
@@ -52,6 +52,16 @@ impl SavedState {
         let header: StateHeader = serde_json::from_slice(&text).map_err(|_| saved.damaged())?;
         if blocks.mpi().in_any_rank(blocks.is_leader() && header.cells_hash != blocks.cells_hash()) {
             return Err(ArrayError::OtherDomain(saved.path));
+        }
+        let mut is_elsewhere = false;
+        if blocks.is_leader()
+            && !saved.is_checkpoint
+            && let Some(of_state) = header.coordinates_hash
+        {
+            is_elsewhere = matches!(kernel.coordinates_hash()?, Some(of_domain) if of_domain != of_state);
+        }
+        if blocks.mpi().in_any_rank(is_elsewhere) {
+            return Err(ArrayError::OtherCoordinates(saved.path));
         }
         saved.header = Some(header);
         Ok(Some(saved))

@@ -4,13 +4,14 @@ use super::borders::{TIMINGS_MAX, Timing, WorkWindow};
 use super::cells::mesh_cells;
 use super::header::{SavedBlock, StateHeader};
 use super::named::{Level, split_names};
-use super::sections::{SectionReader, encode_section, encode_start};
+use super::sections::{encode_section, encode_start};
 use super::snapshots::Snapshots;
 use super::{ArrayError, Blocks, HaloExchanges, NamedArrays, SavedState};
 use dc_model::Restart;
 use dc_spool::checkpoint::{SavedSet, SavedSetList};
 use dc_spool::kernel::Kernel;
 use dc_spool::layout;
+use dc_spool::pending_state::PendingState;
 use dc_sys::files::OpenDir;
 use nix::unistd::{AccessFlags, access};
 use std::io::{self, Cursor, Read};
@@ -89,6 +90,9 @@ impl DeclaredState {
         let mut sets = None;
         if blocks.is_leader() {
             header.cells_hash = blocks.cells_hash();
+            if kernel.env().save_state.is_some() {
+                header.coordinates_hash = kernel.coordinates_hash()?;
+            }
             // Only snapshots and a resume on other ranks need the directory, and both say so.
             sets = SavedSetList::create(&directory).ok();
             claim_checkpoints(kernel)?;
@@ -249,15 +253,22 @@ impl DeclaredState {
         blocks.mpi().barrier();
         if let Some(directory) = kernel.env().save_state.clone() {
             let mut header = self.current_header(blocks, arrays)?;
-            if blocks.is_leader() && self.last_step > Some(header.step) {
-                eprintln!(
-                    "dc_finish: the state is saved as step {}, before the last: if it is that of a later step, report that with dc_step",
-                    header.step
-                );
+            if self.last_step > Some(header.step) {
+                return Err(ArrayError::UnreportedStep(header.step));
             }
+            let pending = PendingState::new(&directory, kernel.job_uuid()?, kernel.attempt()?);
             header.timings.clear();
-            header.file_prefix = format!("{}-{}", kernel.job_uuid()?, kernel.attempt()?);
-            self.write_last_state(&directory, header, blocks, arrays)?;
+            pending.prefix().clone_into(&mut header.file_prefix);
+            if blocks.is_leader() {
+                pending.begin(blocks.of_subtasks().iter().map(|placed| placed.subtask))?;
+            }
+            blocks.mpi().barrier();
+            self.write_last_state(&directory, &pending, header, blocks, arrays)?;
+            // No rank may end before the state is whole, because its starter then looks for it.
+            blocks.mpi().barrier();
+            if blocks.is_leader() && kernel.env().job.is_none() {
+                pending.commit()?;
+            }
         }
         // A detached job without a merge has no dcrun that would remove the directory.
         if kernel.env().array_directory.is_some()
@@ -268,10 +279,11 @@ impl DeclaredState {
         Ok(&self.snapshots)
     }
 
-    /// The directory keeps an earlier state whole until this one is.
+    /// Writes the state beside the directory's earlier one.
     fn write_last_state(
         &self,
         path: &Path,
+        pending: &PendingState,
         mut header: StateHeader,
         blocks: &Blocks,
         arrays: &NamedArrays,
@@ -294,16 +306,12 @@ impl DeclaredState {
             header.mesh_cells.push(cells.len());
             numbers.push(encode_section(&Vec::from_iter(cells.into_iter().flat_map(u32::to_le_bytes))));
         }
-        let replaced = SectionReader::open(&path.join(layout::STATE_FILE)).and_then(|mut file| file.header());
-        write_file(&directory, layout::STATE_FILE, &header.encode(), numbers.into_iter())?;
-        if let Ok(replaced) = serde_json::from_slice::<StateHeader>(&replaced.unwrap_or_default())
-            && replaced.file_prefix != header.file_prefix
-        {
-            for piece in &replaced.pieces {
-                let _ = directory.remove(replaced.file_name(piece.subtask())); // A file that stays does no harm.
-            }
-        }
-        Ok(())
+        write_file(
+            &OpenDir::open(&pending.path())?,
+            layout::STATE_FILE,
+            &header.encode(),
+            numbers.into_iter(),
+        )
     }
 }
 
