@@ -43,7 +43,7 @@ pub use silence::orders::is_silence_notice;
 pub fn is_urgent_notice(notice: &str) -> bool {
     notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE
         || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
-        || notice.contains(attempt::leftovers::KILLED_READER_NOTICE)
+        || notice.ends_with(attempt::leftovers::KILLED_PROCESSES_NOTICE)
         || notice.starts_with(dc_host::limits::OTHER_GROUP_NOTICE)
         || restart_files::is_urgent_notice(notice)
 }

@@ -129,6 +129,13 @@ impl ProgressSlots {
         }
     }
 
+    /// Whether this attempt was asked for a checkpoint, and has not begun to write it.
+    #[must_use]
+    pub fn is_checkpoint_requested(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt) -> bool {
+        let Some(slot) = self.slot(rank) else { return false };
+        slot[CHECKPOINT_REQUEST_WORD_INDEX].load(Ordering::Acquire) == slot_owner_tag(subtask, attempt)
+    }
+
     /// Reports a checkpoint that was stored for a rank which does not use its slot.
     pub fn report_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt, step: KernelStep) {
         let (Some(slot), tag) = (self.slot(rank), slot_owner_tag(subtask, attempt)) else { return };

@@ -6,7 +6,7 @@ use super::orphans::{OrphanContext, OrphanTracker};
 use super::pipe_readers::find_pipe_readers;
 use super::processes::ProcessFinder;
 use super::state_machine::{AttemptEvent, AttemptState};
-use super::table::{AttemptKey, AttemptTable};
+use super::table::{AttemptEntry, AttemptKey, AttemptTable};
 use super::unkillable::KilledProcesses;
 use crate::control::socket::ControlSocket;
 use crate::gang::LocalGang;
@@ -17,8 +17,8 @@ use dc_host::launch::ProcessLauncher;
 use dc_host::process::activity::ProcessActivity;
 use dc_host::process::syscalls::signal_process;
 use dc_host::process::tree;
-use dc_model::LaunchStage;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{FromStarter, OutputSink};
+use dc_model::{LaunchStage, Outcome};
 use dc_sys::files::escaped;
 use nix::errno::Errno;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL};
@@ -33,12 +33,10 @@ const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LEFTOVER_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Maximum number of leftover processes that one notice to the user names.
 const PROCESSES_PER_NOTICE_MAX: usize = 5;
-/// How many attempts get a notice about idle leftovers. Every subtask of a job may leave the same agent behind.
-const LEFTOVER_NOTICES_MAX: u32 = 10;
 /// How often a snapshot of leftover processes is taken while they keep changing.
 const SNAPSHOT_TRIES_MAX: u32 = 8;
-/// Part of the notice that a process such as gzip was killed before the end of its input or output.
-pub const KILLED_READER_NOTICE: &str = "a pipe was still open, so output may be missing";
+/// The end of each notice that names killed processes.
+pub const KILLED_PROCESSES_NOTICE: &str = "`wait` in a script waits for what it has started";
 
 /// The activity of an attempt's leftover processes, as of the last check.
 #[derive(Clone, Debug)]
@@ -47,6 +45,8 @@ pub struct LeftoverActivity {
     last_checked: Instant,
     work: ProcessActivity,
     was_busy: bool,
+    /// Whether the processes that may hold a pipe open were killed, so that its reader can finish.
+    are_writers_killed: bool,
 }
 
 impl LeftoverActivity {
@@ -82,14 +82,12 @@ pub enum LeftoverVerdict {
 pub struct LeftoverProcesses {
     orphans: OrphanTracker,
     killed: KilledProcesses,
-    /// How many notices about idle leftover processes were sent.
-    notice_count: u32,
 }
 
 impl LeftoverProcesses {
     /// Must be called by the process's first thread, as [`OrphanTracker::new`] explains.
     pub fn new() -> Self {
-        Self { orphans: OrphanTracker::new(), killed: KilledProcesses::default(), notice_count: 0 }
+        Self { orphans: OrphanTracker::new(), killed: KilledProcesses::default() }
     }
 
     pub fn finder<'a>(&'a mut self, job: &StarterJob, gang: Option<&'a LocalGang>) -> ProcessFinder<'a> {
@@ -184,7 +182,8 @@ impl LeftoverProcesses {
         self.killed.check(job_id, table, timers)
     }
 
-    /// Lists idle leftover processes for the user. They fail the attempt if they hold its result open.
+    /// Lists idle leftover processes for the user. They fail the attempt if they hold its result open, or may hold its
+    /// output.
     pub fn report_idle(
         &mut self,
         key: AttemptKey,
@@ -195,29 +194,24 @@ impl LeftoverProcesses {
         control: &mut ControlSocket,
     ) {
         let mut finder = ProcessFinder::new(&mut self.orphans, job, gang);
-        // A process that has detached itself was not meant to write the result.
-        if is_result_open && finder.has_leftovers_in_group(table, key) {
-            mark_attempt_failed(table, key, LaunchStage::Result, Errno::EPIPE);
-            let what = "idle, with standard output (the result) still open, and";
-            let then = "the result may be truncated: the attempt has failed";
-            return report(&mut finder, table, key, what, then, control);
-        }
-        if self.notice_count >= LEFTOVER_NOTICES_MAX {
-            return;
-        }
-        self.notice_count += 1;
         let (readers, _) = split_off_pipe_readers(&mut finder, table, key);
-        let then =
-            if readers.is_empty() { "the attempt's exit status is unchanged" } else { KILLED_READER_NOTICE };
-        report(&mut finder, table, key, "idle, and", then, control);
-        if !readers.is_empty() {
-            let remark = format!("the script has left idle processes behind, which are killed: {then}");
-            table.write_to_script_stderr(key, &remark);
-        }
-        if self.notice_count == LEFTOVER_NOTICES_MAX {
-            control.send_notice("other subtasks that leave idle processes behind are not reported");
-        }
+        // A process that has detached itself was not meant to write the result.
+        let killed = if is_result_open && finder.has_leftovers_in_group(table, key) {
+            mark_attempt_failed(table, key, LaunchStage::Result, Errno::EPIPE);
+            Killed::WithResultOpen
+        } else if !readers.is_empty() {
+            mark_attempt_failed(table, key, LaunchStage::Output, Errno::EPIPE);
+            Killed::WithPipeOpen
+        } else {
+            Killed::Idle
+        };
+        report(&finder.leftovers(table, key), killed, table, key, job, control);
     }
+}
+
+/// Whether dc has asked an attempt to end. SIGCONT only lets a rank finish after another one has failed.
+fn is_signalled(entry: &AttemptEntry) -> bool {
+    entry.state == AttemptState::Stopping && i32::from(entry.stop_signal) != SIGCONT
 }
 
 /// Whether leftover processes of an ended attempt are to be waited for.
@@ -226,13 +220,12 @@ pub fn are_awaited(finder: &mut ProcessFinder<'_>, table: &AttemptTable, key: At
     if !matches!(entry.state, AttemptState::Launching | AttemptState::Running | AttemptState::Stopping) {
         return false;
     }
-    // SIGCONT only lets a rank finish after another one has failed.
-    let is_signalled = entry.state == AttemptState::Stopping && i32::from(entry.stop_signal) != SIGCONT;
-    if is_signalled || !finder.is_gang_member(key) {
+    if is_signalled(entry) || !finder.is_gang_member(key) {
         return !finder.leftovers(table, key).is_empty();
     }
     if finder.spawned(key).is_empty() {
-        return keep_only_pipe_readers(finder, table, key);
+        let (readers, _) = split_off_pipe_readers(finder, table, key);
+        return !readers.is_empty();
     }
     // Spawned processes are not waited for after their rank's own failure.
     let has_failed = entry.report.is_some() && !entry.has_succeeded();
@@ -269,16 +262,48 @@ fn split_off_pipe_readers(
     (readers, others)
 }
 
-/// Returns whether any leftover process reads a pipe. If so it kills the others, which may hold that pipe open.
-fn keep_only_pipe_readers(finder: &mut ProcessFinder<'_>, table: &AttemptTable, key: AttemptKey) -> bool {
-    let (readers, others) = split_off_pipe_readers(finder, table, key);
-    if readers.is_empty() {
-        return false;
+/// Kills what the rank of a gang has left behind, except for the readers of pipes, which the rest may hold open.
+pub fn kill_unawaited(
+    finder: &mut ProcessFinder<'_>,
+    table: &AttemptTable,
+    key: AttemptKey,
+    job: &StarterJob,
+    control: &mut ControlSocket,
+) {
+    let Some(entry) = table.get(key) else { return };
+    if !finder.is_gang_member(key) || is_signalled(entry) || !finder.spawned(key).is_empty() {
+        return;
     }
-    for pid in others {
-        let _ = signal_process(pid, SIGKILL as u8);
+    let (_, others) = split_off_pipe_readers(finder, table, key);
+    if has_exited_by_itself(entry) {
+        report(&others, Killed::Unawaited, table, key, job, control);
     }
-    true
+    kill(&others);
+}
+
+/// Names the processes that go with this attempt although they have left its group and cleared their environment.
+pub fn report_untraced(
+    finder: &mut ProcessFinder<'_>,
+    table: &AttemptTable,
+    key: AttemptKey,
+    job: &StarterJob,
+    control: &mut ControlSocket,
+) {
+    if table.get(key).is_some_and(has_exited_by_itself) {
+        report(&finder.untraced(table, key), Killed::Unawaited, table, key, job, control);
+    }
+}
+
+/// A signal for a rank takes its other processes with it, which is not worth a notice.
+fn has_exited_by_itself(entry: &AttemptEntry) -> bool {
+    let has_exited = matches!(entry.report, Some(report) if matches!(report.outcome, Outcome::Exited(_)));
+    has_exited && !entry.state.is_stopped_by_dc()
+}
+
+fn kill(processes: &[Pid]) {
+    for pid in processes {
+        let _ = signal_process(*pid, SIGKILL as u8);
+    }
 }
 
 /// The event, if any, for an attempt with leftover processes after some process has ended.
@@ -307,7 +332,8 @@ pub fn watch(
     let work = ProcessActivity::measure(&finder.leftovers(table, key));
     let now = Instant::now();
     let Some(entry) = table.get_mut(key) else { return };
-    let activity = LeftoverActivity { since: now, last_checked: now, work, was_busy: false };
+    let activity =
+        LeftoverActivity { since: now, last_checked: now, work, was_busy: false, are_writers_killed: false };
     activity.schedule_check(key, now, job, timers);
     entry.leftovers = Some(activity);
 }
@@ -324,6 +350,7 @@ pub fn check(
     now: Instant,
     job: &StarterJob,
     timers: &mut StarterTimers,
+    control: &mut ControlSocket,
 ) -> Option<LeftoverVerdict> {
     if table.state(key) != AttemptState::Lingering {
         return None;
@@ -351,17 +378,47 @@ pub fn check(
         // Frozen processes cannot work, and spawned ones belong to the job: the time starts again.
         left.since = now;
     } else if !is_active || now >= left.since + leftover_grace(job) {
-        return Some(LeftoverVerdict::Event(if is_busy {
-            AttemptEvent::Overdue
-        } else {
-            AttemptEvent::Idle
-        }));
+        if is_busy {
+            return Some(LeftoverVerdict::Event(AttemptEvent::Overdue));
+        }
+        if let_readers_finish(finder, table, key, now, job, timers, control) {
+            return None;
+        }
+        return Some(LeftoverVerdict::Event(AttemptEvent::Idle));
     }
     left.schedule_check(key, now, job, timers);
     if job.is_script() && was_saved != left.age_if_not_busy().is_some() {
         return Some(LeftoverVerdict::SaveEndReports);
     }
     None
+}
+
+/// Kills idle leftover processes that may keep a reader such as tee from seeing the end of its pipe, and gives the reader
+/// a grace period of its own. Returns whether there are both.
+fn let_readers_finish(
+    finder: &mut ProcessFinder<'_>,
+    table: &mut AttemptTable,
+    key: AttemptKey,
+    now: Instant,
+    job: &StarterJob,
+    timers: &mut StarterTimers,
+    control: &mut ControlSocket,
+) -> bool {
+    // A killed writer would leave a result truncated.
+    if job.hello.streams.stdout == OutputSink::Result || job.hello.options.output_is_result {
+        return false;
+    }
+    let (readers, others) = split_off_pipe_readers(finder, table, key);
+    let Some(left) = table.get_mut(key).and_then(|entry| entry.leftovers.as_mut()) else { return false };
+    if readers.is_empty() || others.is_empty() || left.are_writers_killed {
+        return false;
+    }
+    left.are_writers_killed = true;
+    left.since = now;
+    left.schedule_check(key, now, job, timers);
+    report(&others, Killed::Idle, table, key, job, control);
+    kill(&others);
+    true
 }
 
 /// Whether leftover processes have worked since their last check, or in the interval before it.
@@ -380,38 +437,60 @@ pub fn report_overdue(
     control: &mut ControlSocket,
 ) {
     mark_attempt_failed(table, key, LaunchStage::Output, Errno::ETIME);
-    let what = format!("still running {} s later, and", leftover_grace(job).as_secs_f64());
-    report(finder, table, key, &what, "the attempt has failed", control);
-    let remark =
-        "the script has left busy processes behind, which are killed, so it has failed: end it with `wait`";
-    table.write_to_script_stderr(key, remark);
+    report(&finder.leftovers(table, key), Killed::Busy, table, key, job, control);
 }
 
+/// The state in which leftover processes were killed.
+#[derive(Clone, Copy, Debug)]
+enum Killed {
+    Unawaited,
+    Idle,
+    WithResultOpen,
+    WithPipeOpen,
+    Busy,
+}
+
+/// Names killed processes to dcrun and in the attempt's standard error, which is all that an unattended job has.
 fn report(
-    finder: &mut ProcessFinder<'_>,
+    processes: &[Pid],
+    killed: Killed,
     table: &AttemptTable,
     key: AttemptKey,
-    what: &str,
-    then: &str,
+    job: &StarterJob,
     control: &mut ControlSocket,
 ) {
-    let left = finder.leftovers(table, key);
-    let Some(entry) = table.get(key) else { return };
-    let subtask = entry.launch.subtask;
-    let rank = entry.launch.rank;
-    let count = left.len();
+    let Some(entry) = table.get(key).filter(|_| !processes.is_empty()) else { return };
+    let count = processes.len();
     let mut names: Vec<String> =
-        left.into_iter().take(PROCESSES_PER_NOTICE_MAX).map(describe_process).collect();
+        processes.iter().copied().take(PROCESSES_PER_NOTICE_MAX).map(describe_process).collect();
     if count > PROCESSES_PER_NOTICE_MAX {
         names.push(format!("{} more", count - PROCESSES_PER_NOTICE_MAX));
     }
-    let processes = if count == 1 { "process" } else { "processes" };
-    let were = if count == 1 { "was" } else { "were" };
-    control.send_notice(format!(
-        "subtask {subtask} (rank {rank}) left {count} {processes} behind, which {were} {what} {were} killed: {}; \
-         {then}; `wait` in a script waits for what it has started",
-        names.join(", ")
-    ));
+    let names = names.join(", ");
+    let (noun, were) = if count == 1 { ("process", "was") } else { ("processes", "were") };
+    let grace_s = leftover_grace(job).as_secs_f64();
+    let fate = match killed {
+        Killed::Unawaited => format!("killed: {names}"),
+        Killed::Idle => format!("idle, and {were} killed: {names}"),
+        Killed::WithResultOpen => format!(
+            "idle, with standard output (the result) still open, and {were} killed: {names}; the result may be \
+             truncated: the attempt has failed"
+        ),
+        Killed::WithPipeOpen => format!(
+            "idle, with a pipe still open, and {were} killed: {names}; output may be missing: the attempt has failed"
+        ),
+        Killed::Busy => {
+            format!("still running {grace_s} s later, and {were} killed: {names}; the attempt has failed")
+        }
+    };
+    let left = format!("left {count} {noun} behind, which {were} {fate}; {KILLED_PROCESSES_NOTICE}");
+    let notice = format!("subtask {} (rank {}) {left}", entry.launch.subtask, entry.launch.rank);
+    if job.is_script() {
+        table.write_to_script_stderr(key, &format!("the script has {left}"));
+    } else {
+        job.files.append_to_stderr_file(&entry.launch, &format!("dc: {notice}\n"));
+    }
+    control.send_notice(notice);
 }
 
 fn mark_attempt_failed(table: &mut AttemptTable, key: AttemptKey, stage: LaunchStage, errno: Errno) {

@@ -96,6 +96,21 @@ impl OrphanTracker {
         live_processes(list, |pid| matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None)))
     }
 
+    /// The live orphans, of those seen so far, that could belong to no other running attempt than this one.
+    pub fn untraced_ending_with(&self, key: AttemptKey, table: &AttemptTable) -> Vec<Pid> {
+        let mut pids = Vec::new();
+        for (pid, owner) in &self.known {
+            if let OrphanOwner::LaunchedUpTo(serial) = *owner
+                && table.running_up_to(serial).eq([key])
+                && matches!(peek_exited_child(WaitTarget::Pid(*pid)), Ok(None))
+            {
+                pids.push(*pid);
+            }
+        }
+        pids.sort_unstable();
+        pids
+    }
+
     /// Reassigns the orphans of one attempt to another.
     pub fn reassign_orphans(&mut self, from: AttemptKey, to: AttemptKey, context: OrphanContext<'_>) {
         let orphans: Vec<_> = self.current_orphans(context).collect();
@@ -114,7 +129,7 @@ impl OrphanTracker {
             let should_kill = match owner {
                 OrphanOwner::Attempt(key) => !context.table.state(key).holds_cores(),
                 OrphanOwner::Nobody => true,
-                OrphanOwner::LaunchedUpTo(serial) => !context.table.has_process_up_to(serial),
+                OrphanOwner::LaunchedUpTo(serial) => context.table.running_up_to(serial).next().is_none(),
             };
             if should_kill {
                 // The child is not reaped, so that neither its pid nor its group's number can be reused.

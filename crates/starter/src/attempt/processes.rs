@@ -41,6 +41,11 @@ impl<'a> ProcessFinder<'a> {
         pids
     }
 
+    /// The orphans without a known attempt that are killed when this one is over.
+    pub fn untraced(&self, table: &AttemptTable, key: AttemptKey) -> Vec<Pid> {
+        self.orphans.untraced_ending_with(key, table)
+    }
+
     /// The running processes of MPI_Comm_spawn that an attempt hosts.
     pub fn spawned(&self, key: AttemptKey) -> Vec<Pid> {
         match self.gang {

@@ -175,7 +175,6 @@ impl Reaper {
         entry: &AttemptEntry,
         end: ProcessTermination,
         outcome_in_gang: Outcome,
-        is_script: bool,
         now: Instant,
     ) -> AttemptEndReport {
         let mut report = AttemptEndReport::from_outcome(exit_outcome(end));
@@ -188,13 +187,6 @@ impl Reaper {
                 OomEvidence::Nothing => {}
                 OomEvidence::OtherProcess => report.memory_short = true,
                 OomEvidence::ThisProcess => report.outcome = Outcome::OutOfMemory,
-            }
-            // A shell continues after one of its commands was killed.
-            if (is_script || !report.outcome.is_success())
-                && let Some(cgroup) = &entry.cgroup
-                && cgroup.was_oom_killed()
-            {
-                report.outcome = Outcome::OutOfMemory;
             }
             if outcome_in_gang != exit_outcome(end) {
                 report.outcome = outcome_in_gang;

@@ -16,6 +16,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use super::leftovers::LeftoverActivity;
+use crate::checkpoint::requests::PendingCheckpointRequest;
 use crate::control::connection::attempt_summary;
 use crate::launch::env::RestartCheckpoint;
 use crate::launch::local_ranks::LocalRankAllocator;
@@ -108,6 +109,10 @@ pub struct AttemptEntry {
     pub was_killed: bool,
     /// For a preempted attempt, the end of its queue's grace period. The job's own grace period does not end earlier.
     pub grace_end: Option<Instant>,
+    /// When the kernel was last asked for a checkpoint.
+    pub checkpoint_requested_at: Option<Instant>,
+    /// The checkpoint for which the stop signal waits.
+    pub last_checkpoint: Option<PendingCheckpointRequest>,
     /// The offset at which the rank waits for more standard input.
     pub wants_input_at: Option<u64>,
     /// An error, such as on a stream, that fails the attempt however its process ends.
@@ -343,6 +348,8 @@ impl AttemptTable {
             has_own_sigstop: false,
             was_killed: false,
             grace_end: None,
+            checkpoint_requested_at: None,
+            last_checkpoint: None,
             wants_input_at: None,
             forced_failure: None,
             direct_files: Vec::new(),
@@ -580,11 +587,12 @@ impl AttemptTable {
         matches!(self.get(ahead), Some(entry) if entry.successor == Some(key) && entry.state.holds_cores())
     }
 
-    /// Whether any attempt up to this serial has a process, or leftover processes that are waited for.
-    #[must_use]
-    pub fn has_process_up_to(&self, serial: u64) -> bool {
+    /// The attempts that have processes, up to this position in launch order.
+    pub fn running_up_to(&self, serial: u64) -> impl Iterator<Item = AttemptKey> {
         let has_process = |entry: &AttemptEntry| entry.process.is_some() && entry.state.holds_cores();
-        self.entries.values().any(|entry| entry.serial <= serial && has_process(entry))
+        let running =
+            self.entries.iter().filter(move |(_, entry)| entry.serial <= serial && has_process(entry));
+        running.map(|(key, _)| key)
     }
 
     /// Removes an attempt that is over.

@@ -1,11 +1,13 @@
-//! Requests for a checkpoint that the scheduler waits for, before it stops a preempted attempt.
+//! Requests for a checkpoint that something waits for: the scheduler before it stops a preempted attempt, or an
+//! attempt's stop signal.
 
 use crate::attempt::state_machine::AttemptState;
 use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::job::StarterJob;
 use crate::timers::{StarterTimer, StarterTimers};
-use dc_model::wire::FromStarter;
+use dc_model::wire::{AttemptLaunch, FromStarter};
 use dc_spool::progress::SlotProgress;
+use nix::libc::SIGTERM;
 use std::time::{Duration, Instant};
 
 /// Interval at which an attempt's progress slot is polled after a checkpoint request.
@@ -18,6 +20,8 @@ pub struct PendingCheckpointRequest {
     /// The checkpoint count at which the request is fulfilled.
     checkpoints: u64,
     until: Instant,
+    /// Whether the stop signal waits for the checkpoint, and not the scheduler.
+    pub delays_signal: bool,
 }
 
 impl PendingCheckpointRequest {
@@ -38,7 +42,50 @@ impl PendingCheckpointRequest {
         job.request_checkpoint(&table.get(key)?.launch);
         // A rank that is saving already answers with the end of that.
         let checkpoints = (progress.checkpoints / subtasks).saturating_add(1).saturating_mul(subtasks);
-        Some(Self { key, checkpoints, until })
+        Some(Self { key, checkpoints, until, delays_signal: false })
+    }
+
+    /// Asks a rank that is being stopped for a last checkpoint, for which SIGTERM waits; `None` if the signal is due
+    /// at once.
+    pub fn start_before_signal(
+        key: AttemptKey,
+        subtasks: u64,
+        has_gang: bool,
+        job: &StarterJob,
+        table: &AttemptTable,
+    ) -> Option<Self> {
+        let entry = table.get(key)?;
+        let now = Instant::now();
+        // A preemption and the end of a Slurm job ask for the checkpoint themselves.
+        let mut earlier_requests = entry.checkpoint_requested_at.into_iter().chain(entry.grace_end);
+        let was_asked = earlier_requests.any(|at| now.saturating_duration_since(at) < job.grace);
+        let can_work = !table.is_stopped(key) && !table.is_paused() && !entry.has_own_sigstop;
+        if was_asked || !can_work || i32::from(entry.stop_signal) != SIGTERM {
+            return None;
+        }
+        if !read_progress(key, has_gang, job, table)?.polls_for_checkpoints {
+            return None;
+        }
+        let request = Self::start(key, subtasks, now + job.grace / 2, has_gang, job, table)?;
+        Some(Self { delays_signal: true, ..request })
+    }
+
+    pub fn key(self) -> AttemptKey {
+        self.key
+    }
+
+    /// Whether the checkpoint may still come: its time is not over, or the kernel is writing it.
+    pub fn is_expected(self, now: Instant, has_gang: bool, job: &StarterJob, table: &AttemptTable) -> bool {
+        let Some(progress) = read_progress(self.key, has_gang, job, table) else { return false };
+        let (Some(entry), Some(slots)) = (table.get(self.key), &job.progress_slots) else { return false };
+        let AttemptLaunch { rank, subtask, attempt, .. } = *entry.launch;
+        let has_begun = !slots.is_checkpoint_requested(rank, subtask, attempt);
+        let is_running = entry.report.is_none();
+        is_running && progress.checkpoints < self.checkpoints && (now < self.until || has_begun)
+    }
+
+    pub fn schedule_poll(self, now: Instant, timers: &mut StarterTimers) {
+        timers.set(now + CHECKPOINT_POLL_INTERVAL, StarterTimer::CheckCheckpoint(self));
     }
 
     /// Returns the answer for the scheduler if the request is fulfilled. If not, sets the timer of the next poll.
@@ -61,7 +108,7 @@ impl PendingCheckpointRequest {
             });
         }
         if now < self.until {
-            timers.set(now + CHECKPOINT_POLL_INTERVAL, StarterTimer::CheckCheckpoint(self));
+            self.schedule_poll(now, timers);
         }
         None
     }
@@ -75,7 +122,7 @@ fn read_progress(
     table: &AttemptTable,
 ) -> Option<SlotProgress> {
     let entry = table.get(key)?;
-    if !matches!(entry.state, AttemptState::Running | AttemptState::Lingering) {
+    if !matches!(entry.state, AttemptState::Running | AttemptState::Lingering | AttemptState::Stopping) {
         return None;
     }
     let launch = &entry.launch;

@@ -6,11 +6,13 @@ use crate::attempt::outcome::exit_outcome;
 use crate::attempt::prelaunch;
 use crate::attempt::reaper::{Sigterm, SuspectEnds};
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::AttemptKey;
+use crate::attempt::table::{AttemptEndReport, AttemptKey};
 use crate::resources::cpu_binding::rebind_if_cpus_gone;
 use crate::resources::node_oom::{NODE_OOM_NOTICE, is_killed_by_node};
+use crate::resources::oom::has_lost_process;
 use dc_host::launch::HeldLaunchState;
 use dc_host::process::syscalls::{ProcessTermination, child_usage};
+use dc_model::Outcome;
 use dc_model::wire::AttemptUsage;
 use nix::libc::{SIGCONT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
@@ -118,10 +120,11 @@ impl Starter {
         {
             self.stop_with_signal(key, SIGKILL as u8);
         }
-        // A shell goes on after one of its commands was killed.
-        let may_have_failed =
-            !exit_outcome(end).is_success() || matches!(&self.job, Some(job) if job.is_script());
-        if may_have_failed
+        let is_out_of_memory = match (&self.job, self.table.get(key)) {
+            (Some(job), Some(entry)) => has_lost_process(entry, exit_outcome(end), job),
+            _ => false,
+        };
+        if is_out_of_memory
             && self.table.state(key) == AttemptState::Running
             && self.table.get(key).is_some_and(is_killed_by_node)
         {
@@ -135,7 +138,10 @@ impl Starter {
         let in_gang = self.with_gang(|gang, effects| gang.outcome_of_rank(key, exited, effects));
         let Some(job) = &self.job else { return };
         let Some(entry) = self.table.get_mut(key) else { return };
-        let mut report = self.reaper.judge_end(entry, end, in_gang.unwrap_or(exited), job.is_script(), now);
+        let mut report = self.reaper.judge_end(entry, end, in_gang.unwrap_or(exited), now);
+        if is_out_of_memory && !entry.state.is_stopped_by_dc() {
+            report.outcome = Outcome::OutOfMemory;
+        }
         report.usage = usage;
         if let Some(gang) = &self.gang {
             gang.fail_if_subtasks_ignored(key, &mut report, &mut self.control);
@@ -143,7 +149,11 @@ impl Starter {
         entry.report = Some(report);
         self.scripts.explain_outcome(report.outcome, job, &self.table, key, &mut self.control);
         let mut finder = self.leftovers.finder(job, self.gang.as_ref());
+        leftovers::kill_unawaited(&mut finder, &self.table, key, job, &mut self.control);
         let has_leftovers = leftovers::are_awaited(&mut finder, &self.table, key);
+        if !has_leftovers {
+            leftovers::report_untraced(&mut finder, &self.table, key, job, &mut self.control);
+        }
         self.on_attempt_event(key, if has_leftovers { AttemptEvent::Left } else { AttemptEvent::Exited });
         if let Some(gang) = &self.gang
             && !gang.is_kept_by_leftovers(key, &self.table)
@@ -195,7 +205,7 @@ impl Starter {
             let Some(job) = &self.job else { return };
             let mut finder = self.leftovers.finder(job, self.gang.as_ref());
             if let Some(event) = leftovers::scan(&mut finder, &self.table, key) {
-                self.on_attempt_event(key, event);
+                self.on_leftover_event(key, event);
             }
         }
         if let Some(job) = &self.job {
@@ -208,13 +218,39 @@ impl Starter {
         }
     }
 
+    /// Passes on an event of an attempt's leftover processes. If the attempt was lingering, the event ends it.
+    pub(super) fn on_leftover_event(&mut self, key: AttemptKey, event: AttemptEvent) {
+        let Some(job) = &self.job else { return };
+        if self.table.state(key) == AttemptState::Lingering {
+            let mut finder = self.leftovers.finder(job, self.gang.as_ref());
+            leftovers::report_untraced(&mut finder, &self.table, key, job, &mut self.control);
+            if let Some(entry) = self.table.get_mut(key)
+                && let Some(report) = entry.report
+                && report.outcome != Outcome::OutOfMemory
+                && has_lost_process(entry, report.outcome, job)
+            {
+                entry.report = Some(AttemptEndReport { outcome: Outcome::OutOfMemory, ..report });
+                self.scripts.explain_outcome(Outcome::OutOfMemory, job, &self.table, key, &mut self.control);
+            }
+        }
+        self.on_attempt_event(key, event);
+    }
+
     pub(super) fn check_leftovers(&mut self, key: AttemptKey, now: Instant) {
         let Some(job) = &self.job else { return };
         let mut finder = self.leftovers.finder(job, self.gang.as_ref());
-        match leftovers::check(&mut finder, &mut self.table, key, now, job, &mut self.timers) {
+        match leftovers::check(
+            &mut finder,
+            &mut self.table,
+            key,
+            now,
+            job,
+            &mut self.timers,
+            &mut self.control,
+        ) {
             None => {}
             Some(LeftoverVerdict::Stop(signal)) => self.stop_with_signal(key, signal),
-            Some(LeftoverVerdict::Event(event)) => self.on_attempt_event(key, event),
+            Some(LeftoverVerdict::Event(event)) => self.on_leftover_event(key, event),
             Some(LeftoverVerdict::SaveEndReports) => {
                 if let Some(serve) = &mut self.serve {
                     serve.write_end_reports(&self.table, &mut self.control);

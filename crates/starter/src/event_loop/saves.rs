@@ -44,11 +44,57 @@ impl Starter {
     }
 
     pub(super) fn poll_checkpoint_request(&mut self, request: PendingCheckpointRequest, now: Instant) {
+        if request.delays_signal {
+            return self.poll_last_checkpoint(request, now);
+        }
         let Some(job) = &self.job else { return };
         if let Some(answer) = request.poll(now, self.gang.is_some(), job, &self.table, &mut self.timers) {
             self.with_gang(|gang, effects| gang.send_work_report(effects));
             self.control.send(&answer);
         }
+    }
+
+    /// Asks a kernel that is being stopped for a last checkpoint, since the signal may kill it. Returns whether the signal
+    /// has to wait.
+    pub(super) fn request_last_checkpoint(&mut self, key: AttemptKey) -> bool {
+        let Some(job) = self.job.as_ref().filter(|job| job.restart_file_options().is_none()) else {
+            return false;
+        };
+        let subtasks = match self.gang.as_ref().and_then(|gang| gang.attempts_sharing_rank(key)) {
+            Some(sharers) => sharers.len() as u64,
+            None => 1,
+        };
+        let has_gang = self.gang.is_some();
+        let request =
+            PendingCheckpointRequest::start_before_signal(key, subtasks, has_gang, job, &self.table);
+        let Some(entry) = self.table.get_mut(key) else { return false };
+        let now = Instant::now();
+        entry.checkpoint_requested_at = Some(now);
+        entry.last_checkpoint = request;
+        let Some(request) = request else { return false };
+        request.schedule_poll(now, &mut self.timers);
+        true
+    }
+
+    fn poll_last_checkpoint(&mut self, request: PendingCheckpointRequest, now: Instant) {
+        let Some(job) = &self.job else { return };
+        let key = request.key();
+        let Some(entry) = self.table.get(key) else { return };
+        if entry.last_checkpoint.is_none()
+            || !matches!(entry.state, AttemptState::Stopping | AttemptState::Leaving)
+        {
+            return;
+        }
+        let has_gang = self.gang.is_some();
+        let is_expected =
+            |request: PendingCheckpointRequest| request.is_expected(now, has_gang, job, &self.table);
+        // The death of one rank may take the others with it, whose checkpoints are of use only together.
+        let mut of_all_ranks = self.table.values().filter_map(|entry| entry.last_checkpoint);
+        if is_expected(request) || has_gang && of_all_ranks.any(is_expected) {
+            return request.schedule_poll(now, &mut self.timers);
+        }
+        drop(of_all_ranks);
+        self.signal_processes_to_stop(key);
     }
 
     pub(super) fn on_watcher_event(&mut self, first_key: AttemptKey, event: WatcherEvent) {

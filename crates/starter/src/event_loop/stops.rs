@@ -11,7 +11,7 @@ use crate::restart_files::pass_on_request_of_script;
 use dc_host::sweep::kill_tree;
 use dc_model::{Attempt, SubtaskId};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 impl Starter {
     pub(super) fn on_stop(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8) {
@@ -90,8 +90,15 @@ impl Starter {
     }
 
     pub(super) fn send_stop_signal(&mut self, key: AttemptKey) {
+        if self.table.process(key).is_some() && !self.request_last_checkpoint(key) {
+            self.signal_processes_to_stop(key);
+        }
+    }
+
+    pub(super) fn signal_processes_to_stop(&mut self, key: AttemptKey) {
         let Some(job) = &self.job else { return };
-        let Some(entry) = self.table.get(key).filter(|entry| entry.process.is_some()) else { return };
+        let Some(entry) = self.table.get_mut(key) else { return };
+        entry.last_checkpoint = None;
         job.request_checkpoint(&entry.launch);
         self.file_watches.on_signalled(key);
         let mut finder = self.leftovers.finder(job, self.gang.as_ref());
@@ -126,7 +133,7 @@ impl Starter {
         let Some(job) = &self.job else { return };
         let mut finder = self.leftovers.finder(job, self.gang.as_ref());
         if is_lingering_script(job, &self.table, key) && !leftovers::are_busy(&mut finder, &self.table, key) {
-            self.on_attempt_event(key, AttemptEvent::Idle);
+            self.on_leftover_event(key, AttemptEvent::Idle);
         } else if time_limit::mark_exceeded(job, &mut self.table, key) {
             self.on_attempt_event(key, AttemptEvent::Stop);
         }
@@ -178,6 +185,13 @@ impl Starter {
             return;
         }
         forwarded.note_stop_or_continue(&mut self.table);
+        if wants_checkpoint {
+            for key in forwarded.targets(&self.table) {
+                if let Some(entry) = self.table.get_mut(key) {
+                    entry.checkpoint_requested_at = Some(Instant::now());
+                }
+            }
+        }
         if let Some(job) = &self.job {
             forwarded.deliver(&mut self.leftovers.finder(job, self.gang.as_ref()), job, &self.table);
         }

@@ -3,8 +3,10 @@
 use crate::attempt::processes::ProcessFinder;
 use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::job::StarterJob;
+use crate::resources::oom::has_lost_process;
 use crate::stdio::setup::RankStdio;
 use dc_host::process::children::descendants;
+use dc_model::Outcome;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::AttemptLaunch;
 use nix::sys::stat::{FileStat, fstat, stat};
@@ -26,6 +28,8 @@ pub enum WorkerReuseObstacle {
     Shared,
     #[error("the starter has no descriptors left; raise the limit on open files (ulimit -n)")]
     Descriptors,
+    #[error("one of its processes was killed for lack of memory")]
+    OutOfMemory,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +97,10 @@ pub fn process_reuse_obstacle(
 ) -> Option<WorkerReuseObstacle> {
     let entry = table.get(key)?;
     let pid = entry.process?.pid;
+    // The process must end, so that the kill fails this subtask and not a later one.
+    if has_lost_process(entry, Outcome::Exited(0), job) {
+        return Some(WorkerReuseObstacle::OutOfMemory);
+    }
     let outputs = entry.outputs;
     let reads_nothing =
         || std::fs::read_link(format!("/proc/{pid}/fd/0")).unwrap_or_default() == Path::new("/dev/null");

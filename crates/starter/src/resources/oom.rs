@@ -1,9 +1,12 @@
 //! Detects whether the OOM killer ended a rank. There are three sources: the node's OOM counter, which is checked
 //! first; the counter of this process's cgroup; and the kernel log, which names the process, if it is readable. They
-//! are checked only when a rank died of a SIGKILL that dc did not send.
+//! are checked only when a rank died of a SIGKILL that dc did not send. A rank's own cgroup is checked however it ends.
 
+use crate::attempt::table::AttemptEntry;
+use crate::job::StarterJob;
 use dc_host::cgroup::own::{CgroupVersion, own_cgroup_dir};
 use dc_host::cgroup::ranks::read_oom_kill_count;
+use dc_model::Outcome;
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
@@ -27,6 +30,17 @@ pub enum OomEvidence {
     OtherProcess,
     /// This process, or one that it had started, was OOM-killed.
     ThisProcess,
+}
+
+/// Whether Linux has killed a process of an attempt that has ended with this outcome. A shell goes on after that, and may
+/// well exit with status 0.
+pub fn has_lost_process(entry: &AttemptEntry, outcome: Outcome, job: &StarterJob) -> bool {
+    // A rank of `--items` outlives its workers, and the death of one fails the item that it had.
+    if job.hello.options.has_items && outcome.is_success() {
+        return false;
+    }
+    let is_own_end = !entry.state.is_stopped_by_dc() && !entry.is_over_time_limit;
+    is_own_end && matches!(&entry.cgroup, Some(cgroup) if cgroup.was_oom_killed())
 }
 
 /// A kernel counter of OOM kills; each increment explains one death.

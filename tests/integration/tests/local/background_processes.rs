@@ -32,6 +32,34 @@ fn killed_leftover_processes_are_named() {
 }
 
 #[test]
+fn a_killed_helper_is_named_in_the_output_file_and_despite_quiet() {
+    // The second helper has neither the rank's process group nor its environment.
+    let untraced =
+        "setsid env -i sh -c 'echo >began; exec sleep 600' & until [ -e began ]; do sleep 0.01; done";
+    for (options, script) in
+        [("-o out", "sleep 600 &"), ("-o out", untraced), ("-o out --mpi=native", "sleep 600 &")]
+    {
+        let test_dir = TestDir::new();
+        let done = test_dir.dcrun(&format!("-q -n 1 {options}")).shell_kernel(script).run().assert_status(0);
+        done.assert_stderr_line(&["left 1 process behind", "(pid "]);
+        let output = fs::read_to_string(test_dir.path("out")).unwrap();
+        assert!(output.starts_with("dc: subtask 0 (rank 0) left 1 process behind"), "{options}: {output}");
+        test_dir.assert_no_processes();
+    }
+}
+
+#[test]
+fn a_filter_finishes_after_an_idle_helper_is_killed_or_else_fails_the_rank() {
+    let test_dir = TestDir::new();
+    let script = "exec > >(sort >sorted); echo b; echo a; sleep 600 &";
+    test_dir.dcrun("-n 1 bash -c").arg(script).run().assert_status(0).assert_stderr(&["sleep (pid "]);
+    assert_eq!(fs::read_to_string(test_dir.path("sorted")).unwrap(), "a\nb\n");
+    let stuck = test_dir.dcrun("-n 1 bash -c").arg("exec > >(sleep 600; cat); echo a").run();
+    stuck.assert_status(125).assert_stderr(&["a pipe still open"]);
+    test_dir.assert_no_processes();
+}
+
+#[test]
 fn program_behind_a_shell_saves_its_state() {
     let test_dir = TestDir::new();
     let program =

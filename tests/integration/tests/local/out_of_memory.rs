@@ -95,3 +95,19 @@ fn externally_killed_rank_is_not_reported_as_oom() {
         "killed by signal 9 (SIGKILL) (the Linux out-of-memory killer ran on this node meanwhile)",
     ]);
 }
+
+#[test]
+fn a_kill_at_the_ranks_limit_fails_it_although_its_shell_succeeds() {
+    let Some(_permission) = group("pipeline") else { return };
+    let pipeline = "head -c 60M /dev/zero | tail -c 60M | wc -c";
+    for script in [pipeline.to_owned(), format!("{pipeline} &")] {
+        let test_dir = TestDir::new();
+        let run = |options: &str| {
+            let command = test_dir.dcrun(&format!("-n 1 --mem 20M --restarts 0 {options}"));
+            command.env("DC_ENFORCE", "memory").shell_kernel(&script).run()
+        };
+        run("").assert_status(253).assert_stderr(&["out of memory"]);
+        let retried = run("--retry-mem 8").assert_status(0);
+        assert_eq!(retried.stdout_text().lines().last(), Some("62914560"));
+    }
+}

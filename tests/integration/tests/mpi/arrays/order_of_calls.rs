@@ -8,9 +8,11 @@ use std::fs;
 fn with_kernel(body: &str) -> Option<TestDir> {
     let dir = TestDir::new();
     let source = format!(
-        r#"#include <mpi.h>
+        r#"#define _DEFAULT_SOURCE
+        #include <mpi.h>
         #include <dcarrays.h>
         #include <signal.h>
+        #include <stdio.h>
         #include <unistd.h>
         int main(void) {{
             unsigned char u = 0;
@@ -52,12 +54,74 @@ fn a_restart_does_not_get_past_a_late_snapshot() {
 #[test]
 fn a_chain_notices_an_unreported_step_and_a_wrong_file() {
     let Some(dir) = with_kernel("dc_step(s + 5, s + 7);") else { return };
-    run(&dir, "--save-state first", 0, "saved as step 5");
+    run(&dir, "--restarts 0 --save-state first", 1, "would be saved as step 5");
+    let Some(dir) = with_kernel("dc_step(s + 5, s + 5);") else { return };
+    run(&dir, "--save-state first", 0, "");
     let mut parts =
         Vec::from_iter(fs::read_dir(dir.path("first")).unwrap().map(|entry| entry.unwrap().path()));
     parts.retain(|path| !path.ends_with("dc-state"));
     fs::copy(&parts[0], &parts[1]).unwrap();
     run(&dir, "--start-from first", 1, "is damaged");
+}
+
+#[test]
+fn only_a_job_that_succeeds_replaces_the_saved_state() {
+    let body = r#"if (dc_rank() == 0) printf("from %d\n", (int)s);
+        dc_step(s + 1, s + 1);
+        dc_finish("u");
+        MPI_Finalize();
+        return dc_rank() == 1 && access("fail", F_OK) == 0;"#;
+    let Some(dir) = with_kernel(body) else { return };
+    let assert_saved_step = |step: u32| {
+        let next = dir.dcrun("-q -n 1 --domain a.pbm --start-from state ./kernel").run().assert_status(0);
+        assert_eq!(next.stdout_text(), format!("from {step}\n"));
+    };
+    run(&dir, "--save-state first", 0, "");
+    run(&dir, "--save-state state", 0, "");
+    let second = "--restarts 0 --start-from first --save-state state";
+    dir.write("fail", "");
+    run(&dir, second, 1, "");
+    assert_saved_step(1);
+    fs::remove_file(dir.path("fail")).unwrap();
+    run(&dir, &format!("{second} --merge exec:false"), 1, "");
+    assert_saved_step(1);
+    run(&dir, &format!("{second} --fill 0 --merge grid:u.raw"), 0, "");
+    assert_saved_step(2);
+    assert_eq!(fs::read_dir(dir.path("state")).unwrap().count(), 3, "dc-state, and a piece for each rank");
+}
+
+#[test]
+fn a_state_is_refused_on_other_coordinates() {
+    let Some(dir) = with_kernel("dc_step(s + 1, s + 1);") else { return };
+    for (name, west) in [("first", 10), ("same", 10), ("moved", 11)] {
+        dir.write(
+            &format!("{name}.asc"),
+            format!("ncols 2\nnrows 1\nxllcorner {west}\nyllcorner 0\ncellsize 1\n1 1\n"),
+        );
+    }
+    let run_on = |options: &str| dir.dcrun(&format!("-n 1 --restarts 0 --domain {options} ./kernel")).run();
+    run_on("first.asc --save-state state").assert_status(0);
+    run_on("same.asc --start-from state").assert_status(0);
+    run_on("moved.asc --start-from state").assert_status(1).assert_stderr(&["other coordinates"]);
+}
+
+#[test]
+fn a_kernel_that_is_stopped_saves_at_its_next_step() {
+    let body = r#"if (s > 0) { dc_finish(""); return MPI_Finalize(); }
+        if (access("began", F_OK) == 0) return 3;
+        for (;;) {
+            dc_step(++s, 1000000);
+            if (s == 2) fclose(fopen("began", "w"));
+            usleep(20000);
+        }"#;
+    let Some(dir) = with_kernel(body) else { return };
+    let command = dir.dcrun("-n 2 --oversubscribe --domain a.pbm --restarts 0 --spool job ./kernel");
+    let running = command.env("DC_CHECKPOINT_INTERVAL", "600").start();
+    dc_integration::until("two steps", || dir.path("began").exists().then_some(()));
+    // The time limit ends a job in the same way, and could come before these steps.
+    running.signal(nix::sys::signal::Signal::SIGTERM);
+    running.finish().assert_status(143);
+    dir.dcrun("--resume job").run().assert_status(0);
 }
 
 #[test]
