@@ -263,11 +263,13 @@ impl Cluster {
                 if !is_step || reason != STOPPED_BY_SIGTERM {
                     self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
                 }
+                jobs::killed_steps::on_stop_requested(&mut self.tables, job);
                 self.stop_job(now, job, reason, String::new(), out);
             }
             ClusterEvent::Cancel { jobs } => {
                 for job in jobs {
                     self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
+                    jobs::killed_steps::on_stop_requested(&mut self.tables, job);
                     self.stop_job(now, job, STOPPED_BY_SIGTERM, String::new(), out);
                 }
             }

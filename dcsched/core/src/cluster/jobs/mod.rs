@@ -9,6 +9,7 @@ pub(super) mod ended_requeue;
 pub(super) mod file_protection;
 pub(super) mod gather;
 pub(super) mod interactive;
+pub(super) mod killed_steps;
 mod live_state;
 pub(super) mod memory_retry;
 mod resume;

@@ -51,6 +51,8 @@ pub(crate) struct JobNodeFaults {
     pub is_node_down: bool,
     /// How the command of an srun or salloc has failed.
     pub command_outcome: Option<dc_model::Outcome>,
+    /// A user or the job's own command has asked to stop this job of an allocation.
+    pub is_stopped_on_request: bool,
     /// The job was cancelled while it was being stopped at its time limit.
     pub is_cancelled_late: bool,
     /// The queue and the time limit of the last requeued run of a job that names several queues.
@@ -121,6 +123,7 @@ impl LiveJob {
             memory_retries: BTreeMap::new(),
             is_node_down: false,
             command_outcome: None,
+            is_stopped_on_request: false,
             is_cancelled_late: false,
             requeued_from: None,
         };

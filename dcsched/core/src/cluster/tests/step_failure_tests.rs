@@ -110,7 +110,7 @@ fn script_stopped_after_mpirun_lost_a_node_does_not_complete() {
             } else {
                 // The script has only left a step behind.
                 world.end_by_ordered_stop(step, 1);
-                assert_eq!(world.end_state(job), Some(JobEndState::Completed));
+                assert_eq!(world.end_state(job), Some(JobEndState::Failed));
             }
         }
     }
@@ -271,6 +271,24 @@ fn a_launch_that_is_lost_again_and_again_does_not_stop_the_script() {
             world.sync();
             let is_launch = |action: &ClusterAction| matches!(action, ClusterAction::LaunchGang { .. });
             assert!(world.actions.iter().any(is_launch) && !world.has_stopped(), "{overlaps} {start_count}");
+        }
+    }
+}
+
+#[test]
+fn a_script_that_ends_before_its_step_fails_unless_its_user_has_stopped_the_step() {
+    for (tasks, node) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        for (is_cancelled, state) in [(false, JobEndState::Failed), (true, JobEndState::Completed)] {
+            let mut world = TestCluster::with_nodes(2);
+            let job = world.submit_batch(1, tasks, script_request(2));
+            (0..tasks - 1).for_each(|task| world.end_attempt(job, task, Outcome::Exited(0)));
+            let step = world.srun(job, (tasks > 1).then_some(1), &[NodeId(node)]);
+            if is_cancelled {
+                world.step(ClusterEvent::Cancel { jobs: vec![step] });
+            }
+            world.end_attempt(job, tasks - 1, Outcome::Exited(0));
+            world.end_by_ordered_stop(step, 0);
+            assert_eq!(world.end_state(job), Some(state), "{tasks} tasks, a step on node {node}");
         }
     }
 }

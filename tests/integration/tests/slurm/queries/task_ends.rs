@@ -15,17 +15,52 @@ fn a_step_that_outlives_its_task_can_save() {
     std::fs::write(site.0.path("rank"), rank).unwrap();
     for (name, options) in [("plain", ""), ("no-kill", "--no-kill")] {
         let script = format!("srun sh rank {name} & until [ -e began.{name} ]; do sleep 0.05; done");
-        let commands = format!("sbatch -QW -a1 {options} --wrap '{script}'; ls saved.{name}");
-        site.assert_output(&commands, &format!("saved.{name}\n"));
+        let commands =
+            format!("sbatch -QW -a1 {options} --wrap '{script}' 2>error; echo $?; ls saved.{name}");
+        site.assert_output(&commands, &format!("1\nsaved.{name}\n"));
     }
+}
+
+#[test]
+fn a_script_that_ends_before_its_step_fails() {
+    let site = start();
+    for (name, step) in [("plain", "srun"), ("nested", "dcrun -n 1")] {
+        let script =
+            format!("{step} sh -c \"touch {name}; sleep 600\" & until [ -e {name} ]; do sleep 0.05; done");
+        site.assert_output(&format!("sbatch -QW -o out --wrap '{script}' 2>error; echo $?"), "1\n");
+        site.assert_output("grep -c 'ended before one of its steps' error; grep -c 'run (pid' out", "1\n1\n");
+    }
+    let script =
+        "srun sh -c \"touch began; sleep 600\" & until [ -e began ]; do sleep 0.05; done; kill $!; wait";
+    site.assert_output(&format!("sbatch -QW -o out --wrap '{script}'; echo $?"), "0\n");
+}
+
+#[test]
+fn a_killed_helper_is_named_in_the_output_of_each_kind_of_job() {
+    let site = start();
+    site.assert_output("sbatch -QW -a1-2 -o task%a --wrap 'sleep 600 &'", "");
+    site.assert_output("sbatch -QW -o step --wrap 'srun sh -c \"sleep 600 &\"'", "");
+    site.sh("dcrun -q --detach -n 1 -o detached sh -c 'sleep 600 &'");
+    site.wait_for_output(
+        "grep -l 'killed: .* (pid' task1 task2 step detached | xargs",
+        "task1 task2 step detached\n",
+    );
+}
+
+#[test]
+fn a_users_own_tmpdir_is_made_and_keeps_its_files() {
+    let site = start();
+    let script = "echo a >$TMPDIR/script; srun sh -c \"echo b >\\$TMPDIR/step\"; echo c >$DC_TMPDIR/private";
+    site.assert_output(&format!("TMPDIR=$PWD/own sbatch -QW -n1 --wrap '{script}'"), "");
+    site.wait_for_output("ls own", "script\nstep\n");
 }
 
 #[test]
 fn the_last_step_that_outlives_its_script_removes_tmpdir() {
     for options in ["", "-a1"] {
         let site = start();
-        let rank = r#"trap 'touch stopping.$1' TERM; echo $1 >$TMPDIR/$1; touch began.$1
-                      until [ -e go.$1 ]; do sleep 0.05; done; cat $TMPDIR/$1 >>saved"#;
+        let rank = r#"trap 'touch stopping.$1' TERM; echo $1 >$DC_TMPDIR/$1; touch began.$1
+                      until [ -e go.$1 ]; do sleep 0.05; done; cat $DC_TMPDIR/$1 >>saved"#;
         std::fs::write(site.0.path("rank"), rank).unwrap();
         let script = "for name in a b; do srun -n1 --exact sh rank $name & done
                       until [ -e began.a ] && [ -e began.b ]; do sleep 0.05; done";
@@ -51,7 +86,7 @@ fn a_task_that_waits_for_its_steps_grace_has_ended_for_good() {
         "2\n",
     );
     site.0.kill("dcd");
-    site.wait_for_output("sacct -DXnP -o state", "COMPLETED\n");
+    site.wait_for_output("sacct -DXnP -o state", "FAILED\n");
     site.assert_output("touch go; cat runs", "run\n");
     site.0.spawn("dcd", &["--name", "n1"]);
     site.wait_for_output("sinfo -h -t idle -o %D", "2\n");
