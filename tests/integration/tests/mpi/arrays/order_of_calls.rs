@@ -73,7 +73,10 @@ fn only_a_job_that_succeeds_replaces_the_saved_state() {
         return dc_rank() == 1 && access("fail", F_OK) == 0;"#;
     let Some(dir) = with_kernel(body) else { return };
     let assert_saved_step = |step: u32| {
-        let next = dir.dcrun("-q -n 1 --domain a.pbm --start-from state ./kernel").run().assert_status(0);
+        let next = dir
+            .dcrun("-q -n 2 --oversubscribe --domain a.pbm --start-from state ./kernel")
+            .run()
+            .assert_status(0);
         assert_eq!(next.stdout_text(), format!("from {step}\n"));
     };
     run(&dir, "--save-state first", 0, "");
@@ -81,8 +84,8 @@ fn only_a_job_that_succeeds_replaces_the_saved_state() {
     let second = "--restarts 0 --start-from first --save-state state";
     dir.write("fail", "");
     run(&dir, second, 1, "");
-    assert_saved_step(1);
     fs::remove_file(dir.path("fail")).unwrap();
+    assert_saved_step(1);
     run(&dir, &format!("{second} --merge exec:false"), 1, "");
     assert_saved_step(1);
     run(&dir, &format!("{second} --fill 0 --merge grid:u.raw"), 0, "");
@@ -99,7 +102,9 @@ fn a_state_is_refused_on_other_coordinates() {
             format!("ncols 2\nnrows 1\nxllcorner {west}\nyllcorner 0\ncellsize 1\n1 1\n"),
         );
     }
-    let run_on = |options: &str| dir.dcrun(&format!("-n 1 --restarts 0 --domain {options} ./kernel")).run();
+    let run_on = |options: &str| {
+        dir.dcrun(&format!("-n 2 --oversubscribe --restarts 0 --domain {options} ./kernel")).run()
+    };
     run_on("first.asc --save-state state").assert_status(0);
     run_on("same.asc --start-from state").assert_status(0);
     run_on("moved.asc --start-from state").assert_status(1).assert_stderr(&["other coordinates"]);
