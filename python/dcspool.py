@@ -1269,7 +1269,7 @@ def cells() -> int:
 
 def _environment() -> None:
     """The exception for an environment that cannot be used, which functions that return numbers cannot report."""
-    _checked(_lib().dc_checkpoint_due())
+    _checked(_lib().dc_grid(None, None))
 
 
 def block() -> Optional[Block]:

@@ -11,7 +11,6 @@ use dc_model::cluster::{
     AllocationRequest, Hold, JobAnnotations, NearnessRequest, NodeRequest, NodeRow, ResourceRequest, Waits,
 };
 use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
-use dc_model::node::tmpdir::KEEP_TMPDIR_VARIABLE;
 use dc_model::syntax::pattern::FilePattern;
 use dc_model::syntax::timespec::TimeLimit;
 use dc_sys::files::escaped;
@@ -42,7 +41,6 @@ impl BatchRequest {
 
         let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, options);
-        let keeps_tmpdir = exports_tmpdir(&from.vars, options);
         let (mut record, mut inputs, exports) =
             record::build_job_record(script, args, options, &asked, array.as_ref(), &from)?;
         if let Some(chosen) = options.slurm_only.propagate
@@ -68,8 +66,7 @@ impl BatchRequest {
         let container = options.container.resolve(None, &from.cwd)?;
         record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
-        let keep_tmpdir = (KEEP_TMPDIR_VARIABLE, flag_value(keeps_tmpdir));
-        for (name, value) in srun_default_variables(options).into_iter().chain([keep_tmpdir]) {
+        for (name, value) in srun_default_variables(options) {
             let Some(value) = value else { continue };
             let name = format!("{name}=").into_bytes();
             record.env.retain(|var| !var.starts_with(&name));
@@ -217,17 +214,6 @@ fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<Stri
         ("SLURM_MEM_PER_GPU", options.mem_per_gpu.as_ref().and_then(megabytes)),
         ("SLURM_OPEN_MODE", options.open_mode.map(|mode| mode.keyword()[..1].to_owned())),
     ]
-}
-
-/// Whether `--export` sets TMPDIR. sbatch has already applied that option, and left it in `SLURM_EXPORT_ENV`.
-fn exports_tmpdir(vars: &[(OsString, OsString)], options: &BatchOptions) -> bool {
-    let applied =
-        vars.iter().find(|(name, _)| name == "SLURM_EXPORT_ENV").and_then(|(_, list)| list.to_str());
-    options
-        .export
-        .as_deref()
-        .or(applied)
-        .is_some_and(|list| list.split(',').any(|item| item.starts_with("TMPDIR=")))
 }
 
 /// Removes the environment variables that describe the enclosing job, when a script is submitted from inside another

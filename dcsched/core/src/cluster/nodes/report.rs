@@ -25,6 +25,12 @@ impl Cluster {
     ) {
         let id = self.tables.durable.job_by_uuid.get(&uuid).copied();
         if let Some(id) = id {
+            let mut report = report;
+            crate::cluster::jobs::killed_steps::fail_script_with_running_step(
+                &mut self.tables,
+                id,
+                &mut report,
+            );
             let stops = self.deferred_ends.defer_script_end(&self.tables, now, node, id, &report);
             if stops.is_empty() && !self.deferred_ends.defer_killed_task(&self.tables, now, node, id, &report)
             {
