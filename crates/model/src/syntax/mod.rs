@@ -11,6 +11,7 @@ pub mod restart_on;
 pub mod sacctmgr;
 pub mod shell;
 pub mod size;
+pub mod text;
 pub mod timespec;
 
 pub use option_error::OptionError;

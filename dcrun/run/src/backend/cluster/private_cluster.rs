@@ -139,7 +139,7 @@ pub(crate) fn read_hostfile(path: &Path) -> Result<ParsedHostfile, String> {
         Err(error) => error.to_string(),
         Ok(_) if bytes.len() as u64 > HOSTFILE_BYTES_MAX => format!("longer than {HOSTFILE_BYTES_MAX} bytes"),
         // A comment may be in any code page; a name is ASCII.
-        Ok(_) => match hostfile::parse(&String::from_utf8_lossy(&dc_lists::decoded(&bytes))) {
+        Ok(_) => match hostfile::parse(&dc_model::syntax::text::FileText::decode(&bytes).lossy()) {
             Ok(file) => return Ok(file),
             Err(why) => why,
         },
