@@ -1,7 +1,8 @@
 //! Lists of shell commands, one in each line, in the format of GNU parallel, disBatch and TACC's launcher.
 
-use super::{ListLineError, SubtaskListError, plain::FieldTokenizer, text};
+use super::{ListLineError, SubtaskListError, plain::FieldTokenizer};
 use dc_model::Subtask;
+use dc_model::syntax::text::FileText;
 
 /// Creates a subtask for each command, with the command as its only argument. Skips blank lines, and lines
 /// that begin with a `#`.
@@ -10,8 +11,8 @@ use dc_model::Subtask;
 /// The list has no command, or a command contains a NUL byte.
 pub fn parse_commands(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, SubtaskListError> {
     let mut subtasks = Vec::new();
-    for (line, command) in (1..).zip(text::normalize_text(bytes).split(|byte| *byte == b'\n')) {
-        let command = command.trim_ascii();
+    for (line, command) in (1..).zip(FileText::decode(bytes).exact()?.lines()) {
+        let command = command.as_bytes().trim_ascii();
         if command.is_empty() || command.starts_with(b"#") {
             continue;
         }

@@ -30,18 +30,14 @@ impl DecimalMarkTracker {
         Cow::Borrowed(field)
     }
 
-    /// Rejects an ambiguous number such as 40.310 in a table with decimal commas. Returns a warning if no other number
-    /// shows which decimal mark the table uses.
-    pub fn check_ambiguous_numbers(self) -> Result<Option<String>, SubtaskListError> {
-        let Some((line, value)) = self.first_ambiguous else { return Ok(None) };
-        if self.has_comma {
-            return Err(SubtaskListError::InvalidLine {
-                line,
-                problem: ListLineError::AmbiguousNumber { value },
-            });
+    /// Rejects a number such as 40.310, unless other numbers show that the point is the table's decimal mark.
+    pub fn check_ambiguous_numbers(self) -> Result<(), SubtaskListError> {
+        match self.first_ambiguous {
+            Some((line, value)) if self.has_comma || !self.has_point => {
+                Err(SubtaskListError::InvalidLine { line, problem: ListLineError::AmbiguousNumber { value } })
+            }
+            _ => Ok(()),
         }
-        let remedy = "if it separates thousands, save the table without such separators";
-        Ok((!self.has_point).then(|| format!("line {line}: {value} is read with a decimal point; {remedy}")))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Errors in a list, and their messages.
 
 use super::NAME_BYTES_MAX;
+use dc_model::syntax::text::EncodingError;
 
 /// Why bytes are not a valid list of subtasks.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -11,6 +12,14 @@ pub enum SubtaskListError {
     NoCommands,
     #[error("there are no weights; each line has the number of a rank")]
     NoWeights,
+    #[error(transparent)]
+    Encoding(#[from] EncodingError),
+    #[error("{{{name}}} is no column ({columns}); write {{{{{name}}}}} to give the program {{{name}}}")]
+    UnknownPlaceholder {
+        name: String,
+        /// A clause that says which columns there are.
+        columns: String,
+    },
     /// A line is invalid, and no line looks like one of a plain list.
     #[error("line {line}: {problem}; if these lines are commands, --commands runs each by a shell")]
     LooksLikeCommands {
@@ -98,11 +107,20 @@ pub enum ListLineError {
     /// A table without a header.
     #[error("\"{value}\" is not a column name: put a header above, such as lr,seed")]
     NoHeader { value: String },
-    /// A plain list with a header.
     #[error(
-        "this looks like a header; a plain list has none, or \"name cells cores arguments\": save it as CSV"
+        "this line or line {other_line} may be the header: make the header the first line, or use one of its columns in the command, as {{NAME}}"
     )]
-    UnexpectedHeader,
+    AmbiguousHeader { other_line: u64 },
+    #[error(
+        "this may be a table's header or a remark above a plain list: remove the # from a header, or write \"# name cells\" for a plain list"
+    )]
+    TableOrPlainList,
+    #[error(
+        "{value} may be a value or a comment: put a value in quotes, or a space after the # of a comment"
+    )]
+    RowOrComment { value: String },
+    #[error("this row is the sum of those above: delete it, or move it to the top if it is a subtask")]
+    TotalRow,
     /// Values in a column whose name is empty.
     #[error("\"{value}\" is in a column without a name")]
     UnnamedColumn { value: String },
@@ -129,7 +147,7 @@ pub enum ListLineError {
     #[error("{name}: a quote in its args is not closed")]
     UnclosedQuoteInArgs { name: String },
     #[error(
-        "{value} is ambiguous in a table with decimal commas: save the table without thousands separators"
+        "{value} is ambiguous in a table with semicolons: save it without thousands separators, or with commas between the columns"
     )]
     AmbiguousNumber { value: String },
     #[error("{name}: \"{value}\" is wrong for {column}: {expected} is needed")]

@@ -87,10 +87,10 @@ fn syntax_error(error: serde_json::Error) -> ListLineError {
     json_error(error.column(), format!("invalid JSON: {}", why.escape_debug()))
 }
 
-/// Parses a value. A whole number stays text, because one of more than 64 bits would be rounded.
+/// Parses a value. A number stays text, so that it keeps its digits.
 fn parse_value(raw: &RawValue) -> Result<Value, ListLineError> {
     let text = raw.get();
-    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-') {
+    if text.starts_with(|first: char| first.is_ascii_digit() || first == '-') {
         return Ok(Value::String(text.to_owned()));
     }
     serde_json::from_str(text).map_err(syntax_error)
@@ -107,8 +107,9 @@ fn add_object(
     let keys: Vec<&[u8]> = pairs.iter().map(|(key, _)| key.as_bytes()).collect();
     if let Some(all) = all {
         // Later objects may have dc's optional keys even if the first one does not.
-        let has_mem = all.windows(5).any(|word| word == b"\"mem\"");
-        let others = ["cores", "args"].into_iter().chain(has_mem.then_some("mem")).map(str::as_bytes);
+        let all = String::from_utf8_lossy(all);
+        let others = ["cores", "args", "mem"].into_iter().filter(|key| all.contains(&format!("\"{key}\"")));
+        let others = others.map(str::as_bytes);
         let optional: Vec<&[u8]> =
             others.filter(|known| !keys.iter().any(|key| key.eq_ignore_ascii_case(known))).collect();
         table.set_header(&[keys.clone(), optional].concat())?;
@@ -149,7 +150,6 @@ fn add_object(
 fn json_to_argument(key: &str, item: &RawValue) -> Result<Vec<u8>, ListLineError> {
     match parse_value(item)? {
         Value::String(text) => Ok(text.into_bytes()),
-        Value::Number(number) => Ok(number.to_string().into_bytes()),
         _ => Err(json_error(1, format!("{key} must be a list of texts and numbers"))),
     }
 }

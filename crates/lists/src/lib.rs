@@ -6,18 +6,23 @@ mod commands;
 mod csv;
 mod decimals;
 mod error;
+mod format;
+mod header;
 mod jsonl;
+mod placeholders;
 mod plain;
+mod rows;
 mod table;
-mod text;
+mod totals;
 mod weights;
 
 pub use commands::parse_commands;
 pub use error::{ListLineError, SubtaskListError};
-pub use text::normalize_text as decoded;
+pub use format::SubtaskListFormat;
 pub use weights::parse_weights;
 
 use dc_model::Subtask;
+use dc_model::syntax::text::FileText;
 
 #[cfg(test)]
 #[path = "list_tests.rs"]
@@ -51,63 +56,40 @@ pub struct SubtaskList {
     pub notes: Vec<String>,
 }
 
-/// The file format of a subtask list.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SubtaskListFormat {
-    /// Lines of fields separated by spaces.
-    Plain,
-    Csv,
-    JsonLines,
-}
-
-impl SubtaskListFormat {
-    /// Determines the format by the file's extension, or else by the first characters: in a plain list no
-    /// name begins with a bracket or contains a comma.
-    #[must_use]
-    pub fn detect(extension: Option<&str>, bytes: &[u8]) -> Self {
-        match extension.map(str::to_ascii_lowercase).as_deref() {
-            Some("csv" | "tsv") => return Self::Csv,
-            Some("json" | "jsonl" | "ndjson") => return Self::JsonLines,
-            _ => {}
-        }
-        let text = text::normalize_text(bytes);
-        if matches!(text.trim_ascii_start().first(), Some(b'{' | b'[')) {
-            return Self::JsonLines;
-        }
-        let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let first =
-            lines.into_iter().find(|line| !line.is_empty() && !line.starts_with(b"#")).unwrap_or_default();
-        let word = first.split(|byte| plain::is_blank(*byte)).next().unwrap_or_default();
-        let is_column = |field: &[u8]| table::builtin_column(field).is_some();
-        let has_tabs = first.split(|byte| *byte == b'\t').filter(|field| is_column(field)).count() > 1;
-        if word.contains(&b',') || word.contains(&b';') || has_tabs { Self::Csv } else { Self::Plain }
-    }
-}
-
-/// Parses a subtask list in the given format.
-pub fn parse_list(
-    format: SubtaskListFormat,
+/// Reads a subtask list in the format that its file's extension or its first lines show.
+pub fn read_list(
+    extension: Option<&str>,
     bytes: &[u8],
     options: &SubtaskListOptions,
 ) -> Result<SubtaskList, SubtaskListError> {
-    let text = text::normalize_text(bytes);
+    let text = FileText::decode(bytes).exact()?;
+    let format = SubtaskListFormat::detect(extension, text.as_bytes(), options)?;
+    parse_list(format, text.as_bytes(), options)
+}
+
+/// Parses the decoded text of a subtask list in the given format.
+pub fn parse_list(
+    format: SubtaskListFormat,
+    text: &[u8],
+    options: &SubtaskListOptions,
+) -> Result<SubtaskList, SubtaskListError> {
     match format {
-        SubtaskListFormat::Plain => plain::parse_plain(&text, options),
-        SubtaskListFormat::Csv => csv::parse_csv(&text, options),
-        SubtaskListFormat::JsonLines => jsonl::parse_json(&text, options),
+        SubtaskListFormat::Plain => plain::parse_plain(text, options),
+        SubtaskListFormat::Csv => csv::parse_table(text, csv::detect_separator(text, options), options),
+        SubtaskListFormat::Spaced => csv::parse_table(text, b' ', options),
+        SubtaskListFormat::JsonLines => jsonl::parse_json(text, options),
     }
 }
 
 /// Parses a subtask name from a table or from quotes: any single line of text that does not start like a relative path
-/// or an option. Invalid UTF-8 is read as Latin-1, which older spreadsheets write.
+/// or an option.
 #[must_use]
 pub fn parse_label(text: &[u8]) -> Option<String> {
-    let latin = || text.iter().copied().map(char::from).collect();
-    let name: String = std::str::from_utf8(text).map_or_else(|_| latin(), str::to_owned);
-    let is_plain = dc_model::syntax::escape::escape_controls(&name) == name
+    let name = std::str::from_utf8(text).ok()?;
+    let is_plain = dc_model::syntax::escape::escape_controls(name) == name
         && name.trim() == name
         && !name.starts_with(['.', '-']);
-    (is_plain && (1..=NAME_BYTES_MAX).contains(&name.len())).then_some(name)
+    (is_plain && (1..=NAME_BYTES_MAX).contains(&name.len())).then(|| name.to_owned())
 }
 
 /// Whether a text is a valid name of a job, or of a subtask without quotes: such names are safe in messages, paths

@@ -6,7 +6,7 @@
 //! an argument like that must be quoted, or follow the cores.
 
 use super::commands::looks_like_commands;
-use super::table::{SubtaskListBuilder, builtin_column, parse_name};
+use super::table::{SubtaskListBuilder, parse_name};
 use super::{
     ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message, is_valid_name,
 };
@@ -17,6 +17,7 @@ pub(super) fn parse_plain(
     options: &SubtaskListOptions,
 ) -> Result<SubtaskList, SubtaskListError> {
     let mut table = SubtaskListBuilder::new(options);
+    table.parse_command();
     let allow_empty_fields = has_empty_tab_fields(text);
     let mut is_first = true;
     for (line, text_of_line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -28,27 +29,30 @@ pub(super) fn parse_plain(
         if row.iter().all(|byte| is_blank(*byte)) || row.trim_ascii_start().starts_with(b"#") {
             continue;
         }
-        if std::mem::take(&mut is_first)
-            && is_header(row).map_err(|problem| SubtaskListError::InvalidLine { line, problem })?
-        {
+        if std::mem::take(&mut is_first) && is_plain_header(&words(row)) {
             continue;
         }
-        if let Some(subtask) = parse_subtask_line(row, options, allow_empty_fields).map_err(at)? {
+        if let Some(mut subtask) = parse_subtask_line(row, options, allow_empty_fields).map_err(at)? {
+            let command = table.command_words(&[]);
+            if !command.is_empty() {
+                subtask.args = command.iter().map(Vec::as_slice).chain(subtask.args.iter()).collect();
+            }
             table.push(line, subtask).map_err(at)?;
         }
     }
     table.finish()
 }
 
-/// Whether the first line is a header, with the columns in the order of a plain list.
-fn is_header(text: &[u8]) -> Result<bool, ListLineError> {
-    let fields = text.split(|byte| is_blank(*byte)).filter(|field| !field.is_empty());
-    let columns: Vec<_> = fields.take(2).map(builtin_column).collect();
-    match &columns[..] {
-        [Some("name"), Some("cells")] => Ok(true),
-        [Some(_), Some(_)] => Err(ListLineError::UnexpectedHeader),
-        _ => Ok(false),
-    }
+/// Whether these words name the fields of a plain list, in their order.
+pub(super) fn is_plain_header(words: &[&[u8]]) -> bool {
+    let header = words.join(&b' ').to_ascii_lowercase();
+    let Some(rest) = header.strip_prefix(b"name cells") else { return false };
+    matches!(rest.strip_prefix(b" cores").unwrap_or(rest), b"" | b" args" | b" arguments")
+}
+
+/// The words of a line, whatever quotes it has.
+pub(super) fn words(line: &[u8]) -> Vec<&[u8]> {
+    line.split(|byte| is_blank(*byte)).filter(|word| !word.is_empty()).collect()
 }
 
 /// Whether columns are separated by single tabs, so that two tabs enclose an empty field: all lines have the

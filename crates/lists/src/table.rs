@@ -1,21 +1,20 @@
 //! Builds the subtasks for every format of list: checks that names are unique and that the total number of
 //! cells fits. Classifies the columns of a table: dc's own, or parameters of the subtasks.
 
+use super::header::has_number;
+use super::placeholders::{WordPiece, split_word};
 use super::plain::{FieldTokenizer, is_number, parse_digits, parse_integral_float};
+use super::totals::ends_with_total;
 use super::{
     ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message, parse_label,
 };
 use dc_model::Subtask;
 use dc_model::args::parameter_entry_prefix;
 use dc_model::syntax::size;
-use std::collections::BTreeSet;
 
 const BUILTIN_COLUMNS: [&str; 5] = ["name", "cells", "cores", "mem", "args"];
 /// If any cell count has a fraction, all cell counts are multiplied by this factor.
 const FRACTION_SCALE: u64 = 1000;
-/// Names that suggest that a row is a sum of the rows above, rather than a subtask.
-const TOTAL_ROW_NAMES: [&str; 9] =
-    ["total", "totals", "sum", "grand total", "subtotal", "summe", "gesamt", "totale", "totaal"];
 /// The name of the memory column. It is also passed as a parameter, because in ensembles `mem` names the member.
 const MEM_COLUMN: &str = "mem";
 
@@ -27,8 +26,7 @@ pub(super) fn builtin_column(field: &[u8]) -> Option<&'static str> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum ListColumnRole {
     Builtin(&'static str),
-    /// A parameter, with the prefix of its environment variable.
-    Parameter(Vec<u8>),
+    Parameter,
     Unnamed,
 }
 
@@ -36,19 +34,8 @@ enum ListColumnRole {
 struct ListColumn {
     name: Vec<u8>,
     role: ListColumnRole,
-}
-
-impl ListColumn {
-    /// The `NAME=` prefix of the column's environment variable, if it has one.
-    fn variable_prefix(&self) -> Option<&[u8]> {
-        match &self.role {
-            ListColumnRole::Parameter(variable) => Some(variable),
-            ListColumnRole::Builtin(MEM_COLUMN) if builtin_column(&self.name) == Some(MEM_COLUMN) => {
-                Some(b"\0DC_PARAM_MEM=")
-            }
-            _ => None,
-        }
-    }
+    /// The `NAME=` prefix of the environment variable of a column that is passed as a parameter.
+    variable: Option<Vec<u8>>,
 }
 
 /// The fields of a row, by column.
@@ -63,28 +50,25 @@ pub(super) struct ListRow<'a> {
 pub(super) struct SubtaskListBuilder<'a> {
     options: &'a SubtaskListOptions,
     columns: Vec<ListColumn>,
-    shared_word_count: usize,
+    /// The words of the command from the first that differs from what was typed.
+    command: Vec<Vec<WordPiece<'a>>>,
     cell_scale: u64,
     total_cells: u64,
     /// The line of each subtask.
     lines: Vec<u64>,
     subtasks: Vec<Subtask>,
-    /// The first row that looks like a sum: its line and name.
-    total_row: Option<(u64, String)>,
 }
 
 impl<'a> SubtaskListBuilder<'a> {
     pub fn new(options: &'a SubtaskListOptions) -> Self {
-        let shared_word_count = options.kernel.len();
         Self {
             options,
             columns: Vec::new(),
-            shared_word_count,
+            command: Vec::new(),
             cell_scale: 1,
             total_cells: 0,
             lines: Vec::new(),
             subtasks: Vec::new(),
-            total_row: None,
         }
     }
 
@@ -98,28 +82,53 @@ impl<'a> SubtaskListBuilder<'a> {
         }
         for name in names {
             let role = self.classify_column(name)?;
-            if let Some(other) =
-                self.columns.iter().find(|other| other.role == role && role != ListColumnRole::Unnamed)
-            {
-                return Err(match &role {
-                    ListColumnRole::Parameter(variable) if other.name != name => {
-                        ListLineError::VariableClash {
-                            one: escape_for_message(&other.name),
-                            other: escape_for_message(name),
-                            variable: escape_for_message(
-                                variable.get(1..variable.len() - 1).unwrap_or_default(),
-                            ),
-                        }
-                    }
-                    _ => ListLineError::DuplicateColumn { column: escape_for_message(name) },
+            let is_parameter = match role {
+                ListColumnRole::Parameter => true,
+                ListColumnRole::Builtin(MEM_COLUMN) => builtin_column(name) == Some(MEM_COLUMN),
+                ListColumnRole::Builtin("cells") => self.options.uses_column(name),
+                ListColumnRole::Builtin(_) | ListColumnRole::Unnamed => false,
+            };
+            let variable = is_parameter.then(|| parameter_entry_prefix(name));
+            for other in &self.columns {
+                let is_same_builtin = matches!(role, ListColumnRole::Builtin(_)) && other.role == role;
+                if is_same_builtin || !name.is_empty() && other.name == name {
+                    return Err(ListLineError::DuplicateColumn { column: escape_for_message(name) });
+                }
+                if let Some(variable) = variable.as_ref().filter(|_| other.variable == variable) {
+                    return Err(ListLineError::VariableClash {
+                        one: escape_for_message(&other.name),
+                        other: escape_for_message(name),
+                        variable: escape_for_message(&variable[1..variable.len() - 1]),
+                    });
+                }
+            }
+            self.columns.push(ListColumn { name: name.to_vec(), role, variable });
+        }
+        self.parse_command();
+        Ok(())
+    }
+
+    /// Finds the placeholders in the command, once the columns are known.
+    pub fn parse_command(&mut self) {
+        let columns: Vec<&[u8]> = self.columns.iter().map(|column| &column.name[..]).collect();
+        let words = self.options.kernel.iter().skip(1).map(|word| split_word(word, &columns));
+        self.command = words.skip_while(|pieces| pieces.len() == 1).collect();
+    }
+
+    /// The words of the command that a row with these values does not share with the others.
+    pub fn command_words(&self, values: &[&[u8]]) -> Vec<Vec<u8>> {
+        let mut words = Vec::new();
+        for pieces in &self.command {
+            let mut word = Vec::new();
+            for piece in pieces {
+                word.extend(match *piece {
+                    WordPiece::Text(text) | WordPiece::Unknown(text) => text,
+                    WordPiece::Column(column) => values.get(column).copied().unwrap_or_default(),
                 });
             }
-            self.columns.push(ListColumn { name: name.to_vec(), role });
+            words.push(word);
         }
-        let kernel = &self.options.kernel;
-        let has_value = |word: &Vec<u8>| self.split_placeholders(word).any(|piece| piece.is_err());
-        self.shared_word_count = kernel.iter().skip(1).position(has_value).map_or(kernel.len(), |at| at + 1);
-        Ok(())
+        words
     }
 
     fn classify_column(&self, name: &[u8]) -> Result<ListColumnRole, ListLineError> {
@@ -129,19 +138,22 @@ impl<'a> SubtaskListBuilder<'a> {
             );
         }
         let is_renamed = |column: &str| self.options.columns.iter().any(|(ours, _)| ours == column);
-        if let Some(column) = builtin_column(name).filter(|column| !is_renamed(column)) {
-            return Ok(ListColumnRole::Builtin(column));
+        match builtin_column(name).filter(|column| !is_renamed(column)) {
+            // The program would get these arguments twice.
+            Some("args") if self.options.uses_column(name) => return Ok(ListColumnRole::Parameter),
+            Some(column) => return Ok(ListColumnRole::Builtin(column)),
+            None => {}
         }
         if name.is_empty() {
             return Ok(ListColumnRole::Unnamed);
         }
-        if std::str::from_utf8(name).is_ok_and(|text| text.replace(',', ".").parse::<f64>().is_ok()) {
+        if has_number(&[name]) {
             return Err(ListLineError::NoHeader { value: escape_for_message(name) });
         }
         if name.contains(&0) {
             return Err(ListLineError::NulByte { column: 1 });
         }
-        Ok(ListColumnRole::Parameter(parameter_entry_prefix(name)))
+        Ok(ListColumnRole::Parameter)
     }
 
     /// The index of the column with this name; `None` if the first row did not have it.
@@ -149,33 +161,8 @@ impl<'a> SubtaskListBuilder<'a> {
         self.columns.iter().position(|column| column.name == name)
     }
 
-    /// Splits a word into literal text (`Ok`) and the indices of the columns that it names in braces (`Err`).
-    fn split_placeholders<'w>(&'w self, word: &'w [u8]) -> impl Iterator<Item = Result<&'w [u8], usize>> {
-        let mut rest = word;
-        std::iter::from_fn(move || {
-            let begin = rest.iter().position(|byte| *byte == b'{').unwrap_or(rest.len());
-            if begin > 0 {
-                let (text, after) = rest.split_at(begin);
-                rest = after;
-                return Some(Ok(text));
-            }
-            let end = rest.iter().position(|byte| *byte == b'}');
-            if let Some((column, end)) =
-                end.and_then(|end| Some((self.column_index(rest.get(1..end)?)?, end)))
-            {
-                rest = rest.get(end + 1..).unwrap_or_default();
-                return Some(Err(column));
-            }
-            let (brace, after) = rest.split_at_checked(1)?;
-            rest = after;
-            Some(Ok(brace))
-        })
-    }
-
     pub fn add_row(&mut self, line: u64, row: ListRow<'_>) -> Result<(), ListLineError> {
         let value = |at: usize| row.values.get(at).copied().unwrap_or_default();
-        self.total_row =
-            self.total_row.take().or_else(|| Some((line, total_row_label(value(0).trim_ascii())?)));
         let of = |column: &'static str| {
             self.columns
                 .iter()
@@ -204,19 +191,20 @@ impl<'a> SubtaskListBuilder<'a> {
         };
         let mut args: Vec<Vec<u8>> = Vec::new();
         for (at, column) in self.columns.iter().enumerate() {
-            args.extend(column.variable_prefix().map(|variable| [variable, value(at).trim_ascii()].concat()));
+            args.extend(column.variable.as_deref().map(|variable| [variable, value(at)].concat()));
         }
-        for word in self.options.kernel.get(self.shared_word_count..).unwrap_or_default() {
-            let pieces = self
-                .split_placeholders(word)
-                .map(|piece| piece.unwrap_or_else(|column| value(column).trim_ascii()));
-            args.push(pieces.collect::<Vec<_>>().concat());
-        }
+        args.extend(self.command_words(row.values));
         args.extend(own);
         if let Some(arg) = args.iter().find(|arg| arg.iter().skip(1).any(|byte| *byte == 0) || **arg == [0]) {
             return Err(invalid_value(&shown_name, "args", arg, "text without a NUL byte"));
         }
+        let is_parameter =
+            |it: &ListColumn| it.role == ListColumnRole::Builtin("cells") && it.variable.is_some();
         let cells = match of("cells") {
+            // A value that the program gets may be anything, and a row with 0 is a run like any other.
+            Some(text) if self.columns.iter().any(is_parameter) => {
+                self.parse_cells(&shown_name, text).unwrap_or(1).max(1)
+            }
             Some(text) => self.parse_cells(&shown_name, text)?,
             None => self.cell_scale,
         };
@@ -234,10 +222,6 @@ impl<'a> SubtaskListBuilder<'a> {
         if self.subtasks.len() >= u32::MAX as usize {
             return Err(ListLineError::TooManySubtasks);
         }
-        self.total_row = self
-            .total_row
-            .take()
-            .or_else(|| Some((line, total_row_label(subtask.name.as_deref()?.as_bytes())?)));
         self.lines.push(line);
         self.subtasks.push(subtask);
         Ok(())
@@ -283,54 +267,44 @@ impl<'a> SubtaskListBuilder<'a> {
         if let Some((line, problem)) = self.find_duplicate_name() {
             return Err(SubtaskListError::InvalidLine { line, problem });
         }
-        let names = |is_wanted: fn(&ListColumn) -> bool| {
-            self.columns.iter().filter(move |it| is_wanted(it)).map(|it| &it.name)
-        };
-        let parameters = names(|column| column.variable_prefix().is_some()).cloned().collect();
-        let listed: Vec<_> = names(|column| matches!(column.role, ListColumnRole::Parameter(_)))
-            .map(|name| escape_for_message(name))
-            .collect();
+        if ends_with_total(&self.subtasks) {
+            let line = self.lines[self.lines.len() - 1];
+            return Err(SubtaskListError::InvalidLine { line, problem: ListLineError::TotalRow });
+        }
+        if let Some(error) = self.find_unknown_placeholder() {
+            return Err(error);
+        }
+        let mut parameters = Vec::new();
+        let mut listed = Vec::new();
+        for column in self.columns.iter().filter(|column| column.variable.is_some()) {
+            parameters.push(column.name.clone());
+            if column.role == ListColumnRole::Parameter {
+                listed.push(escape_for_message(&column.name));
+            }
+        }
         let mut notes = Vec::new();
         if !listed.is_empty() {
             notes.push(format!("columns taken as parameters: {}", listed.join(", ")));
         }
-        for name in self.unknown_placeholders() {
-            notes.push(format!("{{{name}}} is no column, and is given to the program as typed"));
-        }
         if self.cell_scale > 1 {
             notes.push(format!("some cells are fractions: all are multiplied by {FRACTION_SCALE}"));
         }
-        if let Some((line, name)) = &self.total_row {
-            let row = if self.lines.last() == Some(line) {
-                "the last row".to_owned()
-            } else {
-                format!("line {line}")
-            };
-            notes.push(format!("{row}, {name}, is run as a subtask: take it out if it is a sum"));
-        }
-        Ok(SubtaskList {
-            subtasks: self.subtasks,
-            shared_word_count: self.shared_word_count,
-            parameters,
-            notes,
-        })
+        let shared_word_count = self.options.kernel.len() - self.command.len();
+        Ok(SubtaskList { subtasks: self.subtasks, shared_word_count, parameters, notes })
     }
 
-    /// Names in braces in the kernel's arguments that match no column. `${name}` is left to the shell.
-    fn unknown_placeholders(&self) -> BTreeSet<String> {
-        let mut names = BTreeSet::new();
-        for word in self.options.kernel.iter().skip(1).filter(|_| !self.columns.is_empty()) {
-            let word = String::from_utf8_lossy(word);
-            for (at, _) in word.match_indices('{').filter(|(at, _)| !word[..*at].ends_with('$')) {
-                let name = word[at + 1..].split_once('}').map_or("", |(name, _)| name);
-                let is_word = name.starts_with(char::is_alphabetic)
-                    && name.chars().all(|c| c.is_alphanumeric() || "_- ".contains(c));
-                if is_word && self.column_index(name.as_bytes()).is_none() {
-                    names.insert(name.to_owned());
-                }
-            }
-        }
-        names
+    fn find_unknown_placeholder(&self) -> Option<SubtaskListError> {
+        let name = self.command.iter().flatten().find_map(|piece| match piece {
+            WordPiece::Unknown(name) => Some(String::from_utf8_lossy(name).into_owned()),
+            WordPiece::Text(_) | WordPiece::Column(_) => None,
+        })?;
+        let named = self.columns.iter().filter(|column| !column.name.is_empty());
+        let names: Vec<String> = named.map(|column| escape_for_message(&column.name)).collect();
+        let columns = match names[..] {
+            [] => "the list has no header".to_owned(),
+            _ => format!("the header has {}", names.join(", ")),
+        };
+        Some(SubtaskListError::UnknownPlaceholder { name, columns })
     }
 
     /// Returns the line and error of the first subtask that repeats a name.
@@ -349,15 +323,6 @@ impl<'a> SubtaskListBuilder<'a> {
 
 pub(super) fn parse_name(text: &[u8]) -> Result<String, ListLineError> {
     parse_label(text).ok_or_else(|| ListLineError::InvalidLabel { name: escape_for_message(text) })
-}
-
-/// Returns the text, escaped, if it labels a row of totals.
-fn total_row_label(text: &[u8]) -> Option<String> {
-    let word = text.strip_suffix(b":").unwrap_or(text);
-    TOTAL_ROW_NAMES
-        .iter()
-        .any(|sum| word.eq_ignore_ascii_case(sum.as_bytes()))
-        .then(|| escape_for_message(text))
 }
 
 fn invalid_value(name: &str, column: &'static str, text: &[u8], expected: &'static str) -> ListLineError {

@@ -1,25 +1,39 @@
 //! Tables of subtasks: every column, every error with its line, and the detection of the format by name and
 //! content.
 
-use crate::{SubtaskList, SubtaskListFormat, SubtaskListOptions, parse_list};
+use crate::{SubtaskList, SubtaskListFormat, SubtaskListOptions, parse_list, read_list};
 use dc_model::Subtask;
 use proptest::prelude::*;
 
-fn list(format: SubtaskListFormat, text: &str) -> Result<SubtaskList, String> {
-    parse_list(
-        format,
-        text.as_bytes(),
-        &SubtaskListOptions { default_cores: 2, ..SubtaskListOptions::default() },
-    )
-    .map_err(|e| e.to_string())
+fn list(extension: &str, text: &str) -> Result<SubtaskList, String> {
+    let options = SubtaskListOptions { default_cores: 2, ..SubtaskListOptions::default() };
+    read_list(Some(extension), text.as_bytes(), &options).map_err(|error| error.to_string())
 }
 
 fn csv(text: &str) -> Result<Vec<Subtask>, String> {
-    list(SubtaskListFormat::Csv, text).map(|list| list.subtasks)
+    list("csv", text).map(|list| list.subtasks)
 }
 
 fn json(text: &str) -> Result<Vec<Subtask>, String> {
-    list(SubtaskListFormat::JsonLines, text).map(|list| list.subtasks)
+    list("json", text).map(|list| list.subtasks)
+}
+
+fn options_for(words: &[&str]) -> SubtaskListOptions {
+    let kernel = ["./model"].iter().chain(words).map(|word| word.as_bytes().to_vec()).collect();
+    SubtaskListOptions { kernel, ..SubtaskListOptions::default() }
+}
+
+/// The arguments of each row that runs, for a command with this one word.
+fn runs(extension: &str, text: &str, word: &str) -> Result<String, String> {
+    let options = options_for(&[word]);
+    let list = read_list(Some(extension), text.as_bytes(), &options).map_err(|error| error.to_string())?;
+    let mut rows = Vec::new();
+    for subtask in list.subtasks.iter().filter(|subtask| subtask.cells > 0) {
+        let shared = options.kernel[1..list.shared_word_count].iter().map(Vec::as_slice);
+        let own = subtask.args.iter().filter(|entry| !entry.starts_with(b"\0"));
+        rows.push(shared.chain(own).map(String::from_utf8_lossy).collect::<Vec<_>>().join(" "));
+    }
+    Ok(rows.join("|"))
 }
 
 fn subtask(name: &str, cells: u64, cores: u32, mem_bytes: u64, args: &[&str]) -> Subtask {
@@ -42,7 +56,7 @@ fn csv_json_and_plain_lists_are_equivalent() {
                  {\"name\": \"south\", \"mem\": 512, \"cells\": 88112, \"args\": [\"a,b\", \"c\\\"d\"]}";
     assert_eq!(json(lines).unwrap(), expected);
     let plain = "north 40310 3 --lat '60 90' '#' ''\nisle 0\nsouth 88112 a,b 'c\"d'";
-    let mut plain = list(SubtaskListFormat::Plain, plain).unwrap().subtasks;
+    let mut plain = list("txt", plain).unwrap().subtasks;
     for (subtask, expected) in plain.iter_mut().zip(&expected) {
         subtask.mem_bytes = expected.mem_bytes;
         subtask.args = expected.args.iter().take(1).chain(subtask.args.iter()).collect();
@@ -56,17 +70,16 @@ fn csv_json_and_plain_lists_are_equivalent() {
 }
 
 #[test]
-fn a_skipped_index_column_is_noted() {
-    let longer_rows = list(SubtaskListFormat::Csv, "x,y\n1,2,3\n").unwrap();
-    let even_rows = list(SubtaskListFormat::Csv, "x,y\n2,3\n").unwrap();
-    assert_eq!(longer_rows.subtasks, even_rows.subtasks);
-    assert!(longer_rows.notes.concat().contains("skipped as an index"));
-    assert!(!even_rows.notes.concat().contains("index"));
+fn a_field_too_many_is_an_index_only_as_r_writes_it() {
+    assert_eq!(csv("x,y\n\"a\",2,3\n"), csv("x,y\n2,3\n"));
+    assert_eq!(runs("txt", "\"x\" \"y\"\n\"1\" 2 \"a b\"\n", "{x}/{y}").unwrap(), "2/a b");
+    assert_eq!(runs("txt", "x\ty\n1\t2\t3\n", "{x}/{y}").unwrap(), "2/3");
+    assert!(csv("x,y\n1,2,3\n").unwrap_err().contains("the number of fields is 3"));
 }
 
 #[test]
 fn an_index_with_a_single_column_keeps_its_header() {
-    let plain = list(SubtaskListFormat::Csv, "opt\nadam\nsgd\n").unwrap();
+    let plain = list("csv", "opt\nadam\nsgd\n").unwrap();
     for text in [
         ",opt\nsmall,adam\nmid,sgd\n",
         "\"\",\"opt\"\n\"1\",\"adam\"\n\"2\",\"sgd\"\n",
@@ -74,16 +87,128 @@ fn an_index_with_a_single_column_keeps_its_header() {
         ",Title\n,opt,\n0,adam,\n1,sgd,\n",
         "Title,\n,opt\n0,adam\n1,sgd\n",
     ] {
-        assert_eq!(list(SubtaskListFormat::Csv, text).unwrap().subtasks, plain.subtasks, "{text}");
+        assert_eq!(list("csv", text).unwrap().subtasks, plain.subtasks, "{text}");
     }
 }
 
 #[test]
-fn rows_that_are_taken_for_comments_are_counted() {
-    let colours =
-        list(SubtaskListFormat::Csv, "# a, b\ncolor,n\n#ff0000,1\n\"#00ff00\",2\n# a remark\n").unwrap();
-    assert_eq!(colours.subtasks.len(), 1);
-    assert!(colours.notes.concat().contains("begin with #: 1;"), "{:?}", colours.notes);
+fn the_first_line_is_the_header_however_it_is_written() {
+    for header in [
+        "eta depth",
+        "# eta depth",
+        "#eta depth",
+        "ETA Depth",
+        "# a remark\n# eta depth",
+        "# my runs\neta depth",
+    ] {
+        for separator in [" ", "   ", "\t", ",", ";", ", "] {
+            let header = header
+                .replace("eta d", &format!("eta{separator}d"))
+                .replace("A D", &format!("A{separator}D"));
+            let text = format!("{header}\n0.1{separator}200\n0.2{separator}0\n");
+            for extension in ["", "txt", "csv", "tsv"] {
+                assert_eq!(
+                    runs(extension, &text, "{eta}/{depth}").as_deref(),
+                    Ok("0.1/200|0.2/0"),
+                    "{extension} {text}"
+                );
+                if !header.contains("remark") {
+                    let parameters = list(extension, &text).map(|list| list.parameters.len());
+                    assert_eq!(parameters, Ok(2), "without placeholders: {extension} {text}");
+                }
+            }
+        }
+    }
+    for (extension, text, word, expected) in [
+        ("tsv", "#SampleID\tsite\nS1\tgut\nS2\tskin\n", "{SampleID}", "S1|S2"),
+        ("tsv", "#SampleID\tsite\nS1\tgut\nS2\tskin\n", "x", "x|x"),
+        ("txt", "# sample site\nS1 gut\nS2 skin\n", "{site}", "gut|skin"),
+        ("txt", "# site depth\nnorth 0\n", "$DC_PARAM_DEPTH", "$DC_PARAM_DEPTH"),
+        ("csv", "# eta depth\n0.1,200\n", "{depth}", "200"),
+        ("csv", "# seed\n1\n2\n", "{seed}", "1|2"),
+        ("txt", "seed\n1\n2\n", "{seed}", "1|2"),
+        ("txt", "Run no,eta\n1,2\n", "{Run no}", "1"),
+        ("txt", "NAME CELLS\na 5\n", "{name}", "a"),
+        ("csv", "site name\nMauna Loa\n", "{site name}", "Mauna Loa"),
+        ("csv", "kind,unit\ncpu,h\nmem,name\nio,s\n", "{kind}", "cpu|mem|io"),
+        ("csv", "kind,n\ncpu,1\nmem,2\nio,3\n", "x", "x|x|x"),
+        ("csv", "# a,b\nopt,site\nadam,gut\n", "{opt}", "adam"),
+        ("csv", "Project,Ocean\nopt,site\nadam,gut\n", "{opt}", "adam"),
+    ] {
+        assert_eq!(runs(extension, text, word).as_deref(), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn plain_lists_stay_plain() {
+    for text in [
+        "north 5 x,y\nisle 0\n",
+        "# name cells args\nnorth 5 x,y\nisle 0\n",
+        "# basin cells file\nnorth 5 x,y\nisle 0 z\n",
+        "# my three basins\nnorth 5 x,y\n",
+        "Name Cells Arguments\nnorth 5 x,y\n",
+        "# my three basins here\n\"Mauna Loa\" 5 x,y\n",
+        "mem\t5\tx,y\n",
+    ] {
+        assert_eq!(runs("txt", text, "-v").as_deref(), Ok("-v x,y"), "{text}");
+    }
+}
+
+#[test]
+fn an_ambiguous_file_is_refused() {
+    for (extension, text, reported) in [
+        ("txt", "# year depth\n1990 200\n", "line 1: this may be a table's header or a remark"),
+        ("txt", "# site depth\nnorth 5\nsouth 0\n", "line 1: this may be a table's header or a remark"),
+        ("csv", "# sample, site\nS1,gut\n", "line 1: this line or line 2 may be the header"),
+        ("csv", "kind,unit\ncpu,h\nmem,GB\n", "line 1: this line or line 3 may be the header"),
+        ("csv", "id,n\n#1,5\n2,6\n", "line 2: #1 may be a value or a comment"),
+        ("csv", "steps,n\n#100000,5\n2,6\n", "line 2: #100000 may be a value or a comment"),
+        ("csv", "tag\n#sea\nice\n", "line 2: #sea may be a value or a comment"),
+        ("csv", "name,cells\na,1\nb,2\nTotal,3\n", "line 4: this row is the sum"),
+    ] {
+        let error = list(extension, text).unwrap_err();
+        assert!(error.starts_with(reported), "{text}: {error}");
+    }
+}
+
+#[test]
+fn rows_and_values_reach_the_program_as_they_were_saved() {
+    for (text, word, expected) in [
+        (
+            "colour,n\n#ff0000,1\n\"#a\",2\n# a remark\n#remark\n# red,3\n#000000,4\n",
+            "{colour}",
+            "#ff0000|#a|#000000",
+        ),
+        ("cells,dose\n0,1\n0.5,1\nHeLa,1\n", "{cells}", "0|0.5|HeLa"),
+        ("a,b\n\" \",1\n \"x \" ,2\n y ,3\n", "[{a}]", "[ ]|[x ]|[y]"),
+        ("a\n\"\"\nx;y\n", "[{a}]", "[]|[x;y]"),
+        ("args,n\n-v,1\n", "{args}", "-v"),
+        ("op,n\nmin,1\nmax,1\nsum,1\n", "{op}", "min|max|sum"),
+        ("op,n\nsum,1\nsum,2\nsum,3\n", "{n}", "1|2|3"),
+        (",n\n0,3\n", "{}${n}{n}", "{}${n}3"),
+    ] {
+        assert_eq!(runs("csv", text, word).as_deref(), Ok(expected), "{text}");
+    }
+    assert_eq!(runs("json", r#"{"v": 1.10, "s": " "}"#, "{v}[{s}]").unwrap(), "1.10[ ]");
+    let wells = read_list(Some("csv"), b"cells\n0\n100\n", &options_for(&["{cells}"])).unwrap();
+    assert_eq!((wells.subtasks[1].cells, wells.parameters), (100, vec![b"cells".to_vec()]));
+}
+
+#[test]
+fn a_name_in_braces_is_a_column_or_an_error() {
+    let error = runs("csv", "eta\n1\n", "--eta={etta}").unwrap_err();
+    assert_eq!(error, "{etta} is no column (the header has eta); write {{etta}} to give the program {etta}");
+    assert!(runs("txt", "a 1\n", "{name}").unwrap_err().contains("the list has no header"));
+    assert_eq!(runs("txt", "a 1 x\n", "{{name}}").unwrap(), "{name} x");
+    assert_eq!(
+        runs("csv", "eta\n1\n", "f'{{y}}' {\"eta\":{eta}} {{eta}}").unwrap(),
+        "f'{y}' {\"eta\":1} {1}"
+    );
+    for word in
+        ["{print}", "NR>1{print NF}", "{ n++ }", "{exit}", "${HOME}", "{a,b}", "{1..3}", "{\"a\": {}}"]
+    {
+        assert_eq!(runs("csv", "eta\n1\n", word).unwrap(), word);
+    }
 }
 
 #[test]
@@ -198,7 +323,7 @@ fn table_dialects_parse_identically() {
 #[test]
 fn unknown_columns_become_parameters() {
     let kernel =
-        ["./sim", "--fast", "--eta={eta}", "{x}", "{Run no}"].map(|word| word.as_bytes().to_vec()).to_vec();
+        ["./sim", "--fast", "--eta={eta}", "{{x}}", "{Run no}"].map(|word| word.as_bytes().to_vec()).to_vec();
     let options =
         SubtaskListOptions { default_cores: 1, kernel, columns: vec![("cells".into(), "size".into())] };
     let table = "eta,Run no,size,args\n0.5,1,1.5,-v\n,2,0.0001,\n";
@@ -216,39 +341,10 @@ fn unknown_columns_become_parameters() {
     assert!(list.subtasks.iter().all(|subtask| subtask.name.is_none()));
     assert_eq!(list.parameters, [&b"eta"[..], b"Run no"]);
     assert_eq!(list.notes[0], "columns taken as parameters: eta, Run no");
-    assert!(list.notes[1].starts_with("{x} is no column"), "{:?}", list.notes);
-    assert!(list.notes[2].contains("fractions"), "{:?}", list.notes);
+    assert!(list.notes[1].contains("fractions"), "{:?}", list.notes);
     let options = SubtaskListOptions { columns: vec![("cells".into(), "n".into())], ..options };
     let error = parse_list(SubtaskListFormat::Csv, table.as_bytes(), &options).unwrap_err().to_string();
     assert_eq!(error, "line 1: --columns: the header has no column n");
-}
-
-#[test]
-fn total_row_causes_warning() {
-    let list = list(SubtaskListFormat::Csv, "name,cells\na,1\nTotal,1\n").unwrap();
-    assert_eq!(list.notes, ["the last row, Total, is run as a subtask: take it out if it is a sum"]);
-}
-
-#[test]
-fn format_is_detected_by_extension_then_content() {
-    for (extension, text, expected) in [
-        (Some("csv"), "a 1", SubtaskListFormat::Csv),
-        (Some("CSV"), "", SubtaskListFormat::Csv),
-        (Some("jsonl"), "", SubtaskListFormat::JsonLines),
-        (Some("ndjson"), "", SubtaskListFormat::JsonLines),
-        (Some("json"), "", SubtaskListFormat::JsonLines),
-        (Some("txt"), "a 1", SubtaskListFormat::Plain),
-        (None, "", SubtaskListFormat::Plain),
-        (None, "\u{feff}\n {\"name\"", SubtaskListFormat::JsonLines),
-        (None, "[", SubtaskListFormat::JsonLines),
-        (None, "# x,y\n\nname,cells\n", SubtaskListFormat::Csv),
-        (None, "cells, name\n", SubtaskListFormat::Csv),
-        (None, "a 1 x,y\nb,c", SubtaskListFormat::Plain),
-        (None, "Name;Cells\n", SubtaskListFormat::Csv),
-        (None, "eta\tcells\tname\n", SubtaskListFormat::Csv),
-    ] {
-        assert_eq!(SubtaskListFormat::detect(extension, text.as_bytes()), expected, "{extension:?} {text:?}");
-    }
 }
 
 proptest! {
@@ -257,17 +353,27 @@ proptest! {
     fn list_parsers_never_panic(head in 0usize..4, tail in prop::collection::vec(any::<u8>(), 0..80)) {
         let heads: [&[u8]; 4] = [b"name,cells,args\n", b"{\"name\":\"a\",", b"", b"name,cells\n\""];
         let bytes = [heads[head], &tail].concat();
-        for format in [SubtaskListFormat::Plain, SubtaskListFormat::Csv, SubtaskListFormat::JsonLines, SubtaskListFormat::detect(None, &bytes)] {
-            let kernel = vec![b"k".to_vec(), b"{name}{".to_vec()];
-            let _ = parse_list(format, &bytes, &SubtaskListOptions { kernel, ..SubtaskListOptions::default() });
+        for extension in ["txt", "csv", "json"] {
+            for bytes in [&bytes[..], String::from_utf8_lossy(&bytes).as_bytes()] {
+                let _ = read_list(Some(extension), bytes, &options_for(&["{name}{"]));
+            }
+        }
+    }
+
+    /// The same for text of the characters that decide a table's shape.
+    #[test]
+    fn table_reader_never_panics(text in "[ax1#\", ;\t\r\n]{0,30}") {
+        for extension in ["txt", "csv"] {
+            let _ = runs(extension, &text, "{x}");
         }
     }
 }
 
 #[test]
-fn thousands_separators_cause_error_or_warning() {
+fn thousands_separators_are_refused() {
     for table in [
         "cells;eta\n40.310;0,5\n",
+        "cells;eta\n40.310;1\n",
         "cells;eta\n4;1.200,5\n",
         "cells,eta\n\"40,310\",1\n",
         "cells;eta\n40\u{a0}310;1\n",
@@ -275,11 +381,7 @@ fn thousands_separators_cause_error_or_warning() {
         let error = csv(table).unwrap_err();
         assert!(error.contains("line 2") && error.contains("thousands"), "{table}: {error}");
     }
-    let warns = |table| {
-        list(SubtaskListFormat::Csv, table).unwrap().notes.iter().any(|note| note.contains("thousands"))
-    };
-    assert!(warns("cells;eta\n40.310;1\n"));
-    assert!(!warns("cells;eta\n4;1.125\n5;0.125\n"));
+    assert!(csv("cells;eta\n4;1.125\n5;0.125\n").is_ok());
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Lists of weights for the ranks of an unmodified program: a number on each line, the first for rank 0.
 
-use super::{ListLineError, SubtaskListError, text};
+use super::{ListLineError, SubtaskListError};
 use dc_model::Subtask;
+use dc_model::syntax::text::FileText;
 
 /// The cell count that the largest weight is scaled to if any weight has a fraction.
 const LARGEST_WEIGHT_CELLS: f64 = 1e6;
@@ -13,14 +14,14 @@ const LARGEST_WEIGHT_CELLS: f64 = 1e6;
 /// The list has no weight, or a line is not a non-negative number.
 pub fn parse_weights(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, SubtaskListError> {
     let mut weights = Vec::new();
-    for (line, text) in (1..).zip(text::normalize_text(bytes).split(|byte| *byte == b'\n')) {
+    for (line, text) in (1..).zip(FileText::decode(bytes).lossy().lines()) {
         let text = text.trim_ascii();
-        if text.is_empty() || text.starts_with(b"#") {
+        if text.is_empty() || text.starts_with('#') {
             continue;
         }
-        let weight = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
+        let weight = text.parse::<f64>().ok();
         let weight = weight.filter(|weight| weight.is_finite() && *weight >= 0.0).ok_or_else(|| {
-            let found = String::from_utf8_lossy(text).chars().take(20).collect::<String>();
+            let found = text.chars().take(20).collect::<String>();
             SubtaskListError::InvalidLine {
                 line,
                 problem: ListLineError::InvalidWeight { found: found.escape_debug().to_string() },

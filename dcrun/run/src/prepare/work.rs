@@ -13,7 +13,7 @@ use dc_domain::file::{DomainFile, DomainFileError};
 use dc_domain::{CellInterpretation, Domain, DomainError, DomainSelection, file, halo_variables};
 use dc_job::core_pool::count_units;
 use dc_job::partition::{DomainBlock, DomainSplitter, split_into_tiles, tile_count};
-use dc_lists::{SubtaskList, SubtaskListError, SubtaskListFormat, SubtaskListOptions};
+use dc_lists::{SubtaskList, SubtaskListError, SubtaskListOptions};
 use dc_model::job::{FileIdentity, JobOptions, JobSubtasks};
 use dc_model::{CpuBind, Subtask, Topology};
 use dc_sys::files::escaped;
@@ -133,8 +133,7 @@ fn build_for_program(
                 columns: columns.clone(),
                 kernel: job.kernel.iter().map(|word| word.as_bytes().to_vec()).collect(),
             };
-            let list =
-                dc_lists::parse_list(SubtaskListFormat::detect(extension, &bytes), &bytes, &list_options);
+            let list = dc_lists::read_list(extension, &bytes, &list_options);
             let identity = Some(dc_sys::hash::identify_bytes(&path, &bytes));
             // The list may be large, so free it early.
             drop(bytes);

@@ -1,16 +1,14 @@
-//! Lists of subtasks: plain, CSV and JSON lines. The first byte selects the format.
+//! Lists of subtasks: plain, CSV and JSON lines. The first byte selects the file's extension.
 
-use dc_lists::{SubtaskListFormat, SubtaskListOptions, is_valid_name, parse_label, parse_list};
+use dc_lists::{SubtaskListFormat, SubtaskListOptions, is_valid_name, parse_label, parse_list, read_list};
 use dc_model::Subtask;
 
 pub fn run(data: &[u8]) {
     let Some((selector, bytes)) = data.split_first() else { return };
-    let format = [SubtaskListFormat::Plain, SubtaskListFormat::Csv, SubtaskListFormat::JsonLines]
-        [usize::from(selector % 3)];
-    let _ = SubtaskListFormat::detect(None, bytes);
+    let extension = [None, Some("csv"), Some("json")][usize::from(selector % 3)];
     let options =
         SubtaskListOptions { default_cores: u32::from(selector / 3), ..SubtaskListOptions::default() };
-    let Ok(list) = parse_list(format, bytes, &options) else { return };
+    let Ok(list) = read_list(extension, bytes, &options) else { return };
     let subtasks = list.subtasks;
     assert!(!subtasks.is_empty() && subtasks.len() <= bytes.len());
     let mut names: Vec<_> = subtasks.iter().filter_map(|subtask| subtask.name.as_deref()).collect();

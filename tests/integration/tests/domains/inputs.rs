@@ -210,10 +210,10 @@ fn resume_reads_domain_array_like_the_first_run() {
 }
 
 #[test]
-fn whole_numbers_of_a_json_table_keep_all_their_digits() {
+fn numbers_of_a_json_table_keep_all_their_digits() {
     let test_dir = TestDir::new();
     let seed = u128::MAX;
     test_dir.write("table.json", format!(r#"[{{"seed": {seed} , "eta": 1e-3, "args": [ -{seed}0 ]}}]"#));
     let ended = test_dir.dcrun("--subtasks table.json echo {seed} {eta}").run().assert_status(0);
-    assert_eq!(ended.stdout_text(), format!("{seed} 0.001 -{seed}0\n"));
+    assert_eq!(ended.stdout_text(), format!("{seed} 1e-3 -{seed}0\n"));
 }

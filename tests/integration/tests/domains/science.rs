@@ -127,13 +127,23 @@ fn mesh_domain_with_halo_runs_on_a_cluster() {
 #[test]
 fn spreadsheet_csv_is_read_and_merged() {
     let test_dir = TestDir::new();
-    test_dir.write("t.csv", b"name,cells,mem,expr\nMauna Loa,40310.0,1,=1+1\nS\xe3o Paulo,7,2.0,-1.5e3\nTotal,9,,@a\nx,1,,-1 +2\n");
+    test_dir.write("t.csv", "name,cells,mem,expr\nMauna Loa,40310.0,1,=1+1\nS\u{e3}o Paulo,7,2.0,-1.5e3\nTotal,9,,@a\nx,1,,-1 +2\n");
     let dcrun = test_dir.dcrun("-n 1 --subtasks t.csv --result stdout --merge table:-");
-    let done = dcrun.shell_kernel("echo \"$1\"").args("{expr} {exrp}").run().assert_status(0);
+    let done = dcrun.shell_kernel("echo \"$1\"").args("{expr}").run().assert_status(0);
     let rows = "name,mem,expr,result,status\nMauna Loa,1,=1+1,'=1+1,done\nS\u{e3}o Paulo,2.0,-1.5e3,-1.5e3,done\n\
         Total,,@a,'@a,done\nx,,-1 +2,-1 +2,done\n";
     assert_eq!(done.stdout_text(), rows);
-    done.assert_stderr(&["line 4, Total, is run as a subtask", "{exrp} is no column"]);
+    test_dir
+        .dcrun("--subtasks t.csv echo {exrp}")
+        .run()
+        .assert_status(125)
+        .assert_stderr_line(&["{exrp} is no column"]);
+    test_dir.write("t.csv", b"name\nS\xe3o Paulo\n");
+    test_dir
+        .dcrun("--subtasks t.csv true")
+        .run()
+        .assert_status(125)
+        .assert_stderr_line(&["line 2 is not UTF-8"]);
 
     for (file, list) in [
         ("plain", "\"Mauna Loa\" 40310.0\nb 4.031e+04\n"),
