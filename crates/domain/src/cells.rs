@@ -6,9 +6,6 @@ use super::selection::CellCondition;
 use super::weights::{WeightGrid, try_zeroed_vec};
 use super::{CellInterpretation, Domain, DomainError, WEIGHT_MAX};
 
-/// Numbers of at least this magnitude count as missing: files use fill values such as 1e20 and 9.97e36.
-const FILL_VALUE_MIN: f64 = 1e15;
-
 /// One cell's value as read from a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CellValue {
@@ -56,7 +53,7 @@ impl WeightCollector {
             CellValue::Float(it) if self.condition.is_some() => (CellValue::Float(it.abs()), number.abs()),
             _ => (value, number),
         };
-        let is_amount = matches!(value, CellValue::Float(_)) && !value.is_missing() && number > 0.0;
+        let is_amount = matches!(value, CellValue::Float(_)) && number > 0.0 && number <= f32::MAX.into();
         match value.weight() {
             Some(0) => return Ok(true),
             Some(weight) if self.fractional_values.is_empty() => {
@@ -218,7 +215,7 @@ impl FieldMaskCollector {
 }
 
 impl CellValue {
-    /// Converts a number from a format that declares missing values; NaN and fill values become `Missing`.
+    /// Converts a number from a format that declares missing values; NaN becomes `Missing`.
     pub(super) fn from_field_number(number: f64) -> Self {
         let value = Self::Float(number);
         if value.is_missing() { Self::Missing } else { value }
@@ -235,7 +232,7 @@ impl CellValue {
     pub(super) fn is_missing(self) -> bool {
         match self {
             Self::Integer(_) => false,
-            Self::Float(v) => v.is_nan() || v.abs() >= FILL_VALUE_MIN,
+            Self::Float(v) => v.is_nan(),
             Self::Missing => true,
         }
     }
@@ -257,7 +254,7 @@ impl CellValue {
             Self::Float(_) if self.is_missing() => {
                 ": mask:FILE takes all cells that have a number, and leaves those without out"
             }
-            Self::Float(v) if v > 0.0 => {
+            Self::Float(v) if v > 0.0 && v <= f32::MAX.into() => {
                 ": weights:FILE scales them, and a condition makes a mask, as in 'FILE:>0'"
             }
             Self::Float(_) => ": make a mask by a condition, as in 'FILE:>0'",

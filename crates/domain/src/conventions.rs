@@ -2,8 +2,9 @@
 //! scaled.
 
 use super::cells::CellValue;
-use crate::netcdf::{NetCdfAttribute, NetCdfType, NetCdfVariable};
-use crate::{CellCondition, DomainSelection};
+use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVariable};
+use crate::variable::find_variable;
+use crate::{ArrayDataset, CellCondition, DomainError, DomainSelection};
 use dc_model::syntax::escape::escaped;
 
 const PACKING_ATTRIBUTES: [&str; 2] = ["scale_factor", "add_offset"];
@@ -14,6 +15,8 @@ pub(super) struct CfConventions {
     kind: NetCdfType,
     /// Stored values that mean a missing one, sorted.
     missing: Vec<f64>,
+    /// The value of cells that NetCDF has never written, in a variable without a `_FillValue`.
+    default_fill: Option<f64>,
     /// The smallest and the largest valid stored value.
     valid_range: (f64, f64),
     scale: f64,
@@ -43,12 +46,8 @@ impl CfConventions {
         let limits =
             |name: &str| Some(numbers(name)).filter(|all| all.iter().all(|n| can_represent(kind, *n)));
         let first = |name: &str| limits(name)?.first().copied();
-        let fill = numbers("_FillValue");
-        let mut missing: Vec<f64> = if fill.is_empty() {
-            kind.default_fill_value().map(|fill| fill as f64).into_iter().collect()
-        } else {
-            fill
-        };
+        let mut missing = numbers("_FillValue");
+        let default_fill = kind.default_fill_value().filter(|_| missing.is_empty()).map(|fill| fill as f64);
         missing.extend(numbers("missing_value"));
         missing.sort_unstable_by(f64::total_cmp);
         missing.dedup();
@@ -61,10 +60,16 @@ impl CfConventions {
             is_single_precision: is_narrow && packing().all(|attribute| attribute.kind == NetCdfType::Float),
             kind,
             missing,
+            default_fill,
             valid_range: (low.unwrap_or(f64::NEG_INFINITY), high.unwrap_or(f64::INFINITY)),
             scale: packing_parameter(variable, "scale_factor").unwrap_or(1.0),
             offset: packing_parameter(variable, "add_offset").unwrap_or(0.0),
         }
+    }
+
+    /// Leaves out NetCDF's default fill value if the values come from another format.
+    pub(super) fn restrict_to_format_of(&mut self, data: &dyn ArrayDataset) {
+        self.default_fill.take_if(|_| !data.has_default_fill_values());
     }
 
     /// The selection's condition, with its limit as precise as the values.
@@ -88,7 +93,8 @@ impl CfConventions {
             // Adding 0 turns -0 into 0.
             _ => self.missing.binary_search_by(|value| value.total_cmp(&(stored + 0.0))).is_ok(),
         };
-        if stored.is_nan() || is_missing || stored < low || stored > high {
+        if stored.is_nan() || is_missing || Some(stored) == self.default_fill || stored < low || stored > high
+        {
             return CellValue::Missing;
         }
         if self.is_single_precision {
@@ -100,26 +106,26 @@ impl CfConventions {
     }
 }
 
-/// Returns a warning if a packed NetCDF variable's valid range seems to be given in unpacked values, because readers do
-/// not interpret it that way.
-#[must_use]
-pub fn packed_limits_warning(variable: &NetCdfVariable) -> Option<String> {
+/// Refuses a packed variable whose valid range seems to be given in unpacked values, because it would be compared with the
+/// packed ones.
+///
+/// # Errors
+/// When the range has floats that the packed type can hold.
+pub fn check_packed_limits(header: &NetCdfHeader, selection: &DomainSelection) -> Result<(), DomainError> {
+    let Ok(variable) = find_variable(header, selection.variable.as_deref()) else { return Ok(()) };
     let is_float = |kind| matches!(kind, NetCdfType::Float | NetCdfType::Double);
     let is_packed =
         !is_float(variable.kind) && PACKING_ATTRIBUTES.iter().any(|name| variable.attribute(name).is_some());
-    let limits = ["valid_range", "valid_min", "valid_max"].into_iter();
-    let limit =
-        limits.filter_map(|name| variable.attribute(name)).find(|it| is_packed && is_float(it.kind))?;
-    let what = match CfConventions::from_variable(variable).valid_range == (f64::NEG_INFINITY, f64::INFINITY)
-    {
-        true => "is ignored",
-        false => "is compared with the packed values",
-    };
-    Some(format!(
-        "{} of the packed variable {} has floats, and {what}, as by netCDF4-python; check the number of effective cells",
-        limit.name,
-        escaped(&variable.name)
-    ))
+    let mut limits =
+        ["valid_range", "valid_min", "valid_max"].into_iter().filter_map(|name| variable.attribute(name));
+    let is_limited = CfConventions::from_variable(variable).valid_range != (f64::NEG_INFINITY, f64::INFINITY);
+    match limits.find(|limit| is_float(limit.kind)) {
+        Some(limit) if is_packed && is_limited => Err(DomainError::PackedLimits {
+            limit: limit.name.clone(),
+            variable: escaped(&variable.name).to_string(),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Whether a NetCDF variable of type `kind` can store `number`.

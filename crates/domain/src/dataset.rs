@@ -19,6 +19,11 @@ pub trait ArrayDataset: std::fmt::Debug {
         None
     }
 
+    /// Whether the format marks unwritten cells by NetCDF's default fill values.
+    fn has_default_fill_values(&self) -> bool {
+        true
+    }
+
     /// Fills `out` with big-endian values, starting at a position within one of the header's variables.
     ///
     /// # Errors

@@ -53,7 +53,7 @@ fn each_netpbm_error_has_its_own_message() {
     let cases: &[(&[u8], &str)] = &[
         (
             b"",
-            "the file is empty; PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids and the meshes of dc-inputs(7) are read, and raw values with their shape and type, as in FILE:90x40,f4be",
+            "the file is empty; PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids, rows of numbers and the meshes of dc-inputs(7) are read, and raw values with their shape and type, as in FILE:90x40,f4be",
         ),
         (
             b"\x89PNG\r\n",
@@ -62,7 +62,7 @@ fn each_netpbm_error_has_its_own_message() {
         ),
         (
             b"P49 9\n",
-            "no known format: it begins with \"P49 \"; PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids and the meshes of dc-inputs(7) are read, and raw values with their shape and type, as in FILE:90x40,f4be",
+            "no known format: it begins with \"P49 \"; PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids, rows of numbers and the meshes of dc-inputs(7) are read, and raw values with their shape and type, as in FILE:90x40,f4be",
         ),
         (b"P6\n1 1\n255\n", "this is a colour image (P6), not a PBM or PGM file; ppmtopgm makes one of it"),
         (b"P7\n", "this is a PAM image (P7), not a PBM or PGM file; pamtopnm makes one of it"),

@@ -4,7 +4,7 @@ use crate::netcdf;
 use crate::npy::NpyHeaderError;
 use dc_model::syntax::escape::escaped;
 
-const SUPPORTED_FORMATS_TEXT: &str = "PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids and the meshes of dc-inputs(7) are read, and raw values \
+const SUPPORTED_FORMATS_TEXT: &str = "PBM, PGM, .npy, NetCDF, Zarr, GeoTIFF, ESRI ASCII grids, rows of numbers and the meshes of dc-inputs(7) are read, and raw values \
     with their shape and type, as in FILE:90x40,f4be";
 
 /// Why bytes are not a valid domain.
@@ -180,6 +180,13 @@ pub enum DomainError {
     Unreadable(String),
     #[error("as a METIS graph: line {line}: {what}")]
     Graph { line: usize, what: String },
+    #[error("as rows of numbers: line {line}: {what}")]
+    TextGrid { line: usize, what: String },
+    #[error(
+        "{limit} of the packed variable {variable} has floats, so it may mean packed or unpacked values: give it the \
+         packed type, or remove it by ncatted -a {limit},{variable},d,, FILE"
+    )]
+    PackedLimits { limit: String, variable: String },
     /// Invalid mesh connectivity, or a request that a mesh cannot meet.
     #[error("{0}")]
     Mesh(String),

@@ -1,5 +1,5 @@
 //! A domain: a mask or weight field over a grid, from which subtasks are cut.
-//! Reads a PBM, PGM, `.npy`, NetCDF or ESRI ASCII file at once ([`Domain::read`]) or piece by piece
+//! Reads a PBM, PGM, `.npy`, NetCDF, ESRI ASCII or text file at once ([`Domain::read`]) or piece by piece
 //! ([`DomainReader`]), and stores it packed: a cell of a mask takes 1 bit, a weight 2 or 4 bytes.
 
 mod axes;
@@ -35,7 +35,7 @@ mod tests;
 pub use axes::{DomainAxis, GridOrientation, MapDirection};
 use bits::BitMask;
 pub use block_hash::{block_hash, effective_cells_hash};
-pub use conventions::packed_limits_warning;
+pub use conventions::check_packed_limits;
 pub use dataset::ArrayDataset;
 use dc_model::GridBlock;
 pub use error::DomainError;

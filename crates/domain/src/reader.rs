@@ -1,9 +1,10 @@
 //! Reads a domain's file in chunks: a mask of a billion booleans needs memory only for its bits.
 
-use super::{CellInterpretation, Domain, DomainError, DomainSelection};
-use crate::formats::{esri, netcdf, netpbm, npy};
+use super::{CellCondition, CellInterpretation, Domain, DomainError, DomainSelection};
+use crate::formats::{esri, netcdf, netpbm, npy, text_grid};
 use crate::netcdf::NETCDF_MAGIC;
 use crate::npy::NPY_MAGIC;
+use dc_model::syntax::text::FileText;
 
 /// Number of leading bytes that determine the format.
 const FORMAT_DETECTION_BYTES: usize = 32;
@@ -21,8 +22,10 @@ pub struct DomainReader {
 enum DomainReaderState {
     /// The first bytes: the format is still unknown.
     Detecting(Vec<u8>),
-    /// All bytes so far of a format that is read as a whole.
-    Buffering(Vec<u8>),
+    /// All bytes so far of an image, which is read as a whole.
+    Image(Vec<u8>),
+    /// All bytes so far of a text that is decoded before it is read.
+    Text(Vec<u8>),
     Npy(Box<npy::NpyDecoder>),
     NetCdf(Box<netcdf::NetCdfDecoder>),
     Esri(Box<esri::EsriDecoder>),
@@ -52,7 +55,7 @@ impl DomainReader {
                 self.detect_format()?;
                 self.push(later)
             }
-            DomainReaderState::Buffering(whole) => {
+            DomainReaderState::Image(whole) | DomainReaderState::Text(whole) => {
                 whole.extend_from_slice(bytes);
                 Ok(())
             }
@@ -73,7 +76,8 @@ impl DomainReader {
         let domain = match self.state {
             DomainReaderState::Detecting(_) => return Err(DomainError::EmptyFile),
             DomainReaderState::NetCdf(decoder) => return decoder.finish(),
-            DomainReaderState::Buffering(bytes) => {
+            DomainReaderState::Text(bytes) => read_text(&bytes, self.meaning, self.selection.condition),
+            DomainReaderState::Image(bytes) => {
                 netpbm::read_netpbm(bytes, self.meaning, self.selection.condition)
             }
             DomainReaderState::Npy(decoder) => decoder.finish(),
@@ -95,18 +99,45 @@ impl DomainReader {
         }
         self.state = if begin.starts_with(NPY_MAGIC) {
             DomainReaderState::Npy(Box::new(npy::NpyDecoder::new(meaning, condition, len_bytes)))
-        } else if let Some(encoding) = esri::detect_esri_encoding(&begin) {
-            DomainReaderState::Esri(Box::new(esri::EsriDecoder::new(meaning, condition, encoding, len_bytes)))
+        } else if esri::is_format_of(&begin) {
+            DomainReaderState::Esri(Box::new(esri::EsriDecoder::new(meaning, condition, len_bytes)))
         } else {
-            netpbm::check_magic(&begin)?;
+            let text = FileText::decode(&begin).lossy();
+            let is_marked_image = !begin.starts_with(b"P") && is_plain_image(&text);
+            let is_text =
+                is_marked_image || esri::is_format_of(text.as_bytes()) || text_grid::may_begin(&text);
+            if !is_text {
+                netpbm::check_magic(&begin)?;
+            }
             let mut whole = Vec::new();
             let len = usize::try_from(len_bytes).unwrap_or(usize::MAX);
             whole.try_reserve_exact(len).map_err(|_| DomainError::OutOfMemory { bytes: len_bytes })?;
-            DomainReaderState::Buffering(whole)
+            if is_text { DomainReaderState::Text(whole) } else { DomainReaderState::Image(whole) }
         };
         if self.selection.variable.is_some() || !self.selection.indices.is_empty() {
             return Err(DomainError::FormatHasNoVariables { given: self.selection.to_string() });
         }
         self.push(&begin)
     }
+}
+
+fn is_plain_image(text: &str) -> bool {
+    text.starts_with("P1") || text.starts_with("P2")
+}
+
+fn read_text(
+    bytes: &[u8],
+    meaning: CellInterpretation,
+    condition: Option<CellCondition>,
+) -> Result<Domain, DomainError> {
+    let text = FileText::decode(bytes).lossy();
+    if is_plain_image(&text) {
+        return netpbm::read_netpbm(text.into_owned().into_bytes(), meaning, condition);
+    }
+    if !esri::is_format_of(text.as_bytes()) {
+        return text_grid::read(&text, meaning, condition);
+    }
+    let mut decoder = esri::EsriDecoder::new(meaning, condition, text.len() as u64);
+    decoder.push(text.as_bytes())?;
+    decoder.finish()
 }

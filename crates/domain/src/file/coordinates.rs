@@ -48,7 +48,7 @@ impl DomainCoordinates {
         domain: &Domain,
     ) -> Result<Self, DomainFileError> {
         let is_esri = || {
-            let prefix = File::open(&file.path).ok().and_then(|file| datasets::read_prefix(&file).ok());
+            let prefix = File::open(&file.path).ok().and_then(|file| datasets::read_text_prefix(&file).ok());
             prefix.is_some_and(|prefix| GeoReference::from_esri_header(&prefix, 1).is_some())
         };
         if let Some(origin) = domain.mesh_origin() {
@@ -108,8 +108,8 @@ impl DomainCoordinates {
                 raster(if asks_gdal { tiff::complete_georeference(path, map) } else { map })
             }
             Some(_) => plain(true),
-            None if datasets::read_prefix(&file)?.starts_with(b"P") => raster(GeoReference::default()),
-            None => match GeoReference::from_esri_header(&datasets::read_prefix(&file)?, ny) {
+            None if datasets::read_text_prefix(&file)?.starts_with('P') => raster(GeoReference::default()),
+            None => match GeoReference::from_esri_header(&datasets::read_text_prefix(&file)?, ny) {
                 Some(map) => raster(with_projection(map, path)),
                 None => plain(false),
             },

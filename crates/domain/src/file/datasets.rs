@@ -3,6 +3,7 @@
 use super::{netcdf4, raw, tiff, zarr};
 use crate::netcdf::{NETCDF_MAGIC, NetCdfHeader};
 use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference};
+use dc_model::syntax::text::FileText;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
@@ -44,6 +45,11 @@ pub(super) fn open(
         }
         _ => Ok(None),
     }
+}
+
+/// The first bytes of a file, as text.
+pub(super) fn read_text_prefix(file: &File) -> Result<String, DomainError> {
+    Ok(FileText::decode(&read_prefix(file)?).lossy().into_owned())
 }
 
 pub(super) fn read_prefix(file: &File) -> Result<Vec<u8>, DomainError> {
@@ -121,6 +127,9 @@ impl ArrayDataset for ClassicNetCdfFile {
 
 /// A file format that yields a variable's values in slabs (contiguous pieces) whose size it chooses itself.
 pub(super) trait SlabSource: std::fmt::Debug {
+    /// As [`ArrayDataset::has_default_fill_values`].
+    const HAS_DEFAULT_FILL_VALUES: bool = false;
+
     /// Returns the slab that contains byte `at` of a variable: its starting offset and its big-endian values.
     fn read_slab(
         &mut self,
@@ -160,6 +169,10 @@ impl<S: SlabSource> ArrayDataset for SlabDataset<S> {
 
     fn len_bytes(&self) -> u64 {
         self.len_bytes
+    }
+
+    fn has_default_fill_values(&self) -> bool {
+        S::HAS_DEFAULT_FILL_VALUES
     }
 
     fn chunk_lengths(&self, variable: usize) -> Option<Vec<u64>> {

@@ -2,9 +2,11 @@
 
 use super::datasets::{self, OpenDataset};
 use super::{DomainCoordinates, DomainFileError, memfd_with, openfoam};
+use crate::formats::text_grid;
 use crate::mesh::{CoastalGrid, MeshGraph, MeshOrigin, NetCdfCells};
 use crate::npy::NpyHeader;
 use crate::{CellInterpretation, DomainError, DomainReader, DomainSelection};
+use dc_model::syntax::text::FileText;
 use std::fs::File;
 use std::path::Path;
 
@@ -44,18 +46,28 @@ pub(super) fn read_mesh_from(
         list.set_weights(&row);
         return Ok(Some(list));
     }
-    if CoastalGrid::is_format_of(&prefix) {
-        return CoastalGrid::parse(&whole()?, selection)?.to_graph(meaning, selection).map(Some);
+    let begin = FileText::decode(&prefix).lossy();
+    if text_grid::is_format_of(&begin) {
+        return Ok(None);
+    }
+    if CoastalGrid::is_format_of(begin.as_bytes()) {
+        return parse_coastal_grid(&whole()?, selection)?.to_graph(meaning, selection).map(Some);
     }
     match openfoam::mesh_directory(path) {
-        None if !MeshGraph::looks_like_metis_graph(&prefix) => Ok(None),
+        None if !MeshGraph::looks_like_metis_graph(begin.as_bytes()) => Ok(None),
         _ if !selection.is_default() => {
             Err(DomainError::FormatHasNoVariables { given: selection.to_string() })
         }
         Some(_) if meaning == CellInterpretation::Weights => Err(DomainError::NoWeights),
         Some(directory) => openfoam::read_graph(directory).map(Some),
-        None => MeshGraph::from_metis_graph(&whole()?, meaning).map(Some),
+        None => {
+            MeshGraph::from_metis_graph(FileText::decode(&whole()?).lossy().as_bytes(), meaning).map(Some)
+        }
     }
+}
+
+fn parse_coastal_grid(bytes: &[u8], selection: &DomainSelection) -> Result<CoastalGrid, DomainError> {
+    CoastalGrid::parse(FileText::decode(bytes).lossy().as_bytes(), selection)
 }
 
 /// x and y of each of a mesh's `cells`; `None` if its file has none.
@@ -80,9 +92,9 @@ pub fn read_mesh_positions(
         ));
     }
     let Some(OpenDataset { mut data, .. }) = datasets::open(&file, Some(&origin.path), &selection)? else {
-        let is_coastal = CoastalGrid::is_format_of(&datasets::read_prefix(&file)?);
+        let is_coastal = CoastalGrid::is_format_of(datasets::read_text_prefix(&file)?.as_bytes());
         let grid = is_coastal
-            .then(|| CoastalGrid::parse(&std::fs::read(&origin.path)?, &selection).map_err(Into::into));
+            .then(|| parse_coastal_grid(&std::fs::read(&origin.path)?, &selection).map_err(Into::into));
         let grid: Result<_, DomainFileError> = grid.transpose();
         return Ok(grid?.map(|grid| grid.cell_values().iter().map(|it| [it[0], it[1]]).collect()));
     };

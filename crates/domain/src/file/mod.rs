@@ -16,7 +16,7 @@ pub use openfoam::find_openfoam_mesh;
 
 use super::{
     ArrayDataset, CellInterpretation, CutAxes, Domain, DomainError, DomainReader, DomainSelection,
-    DomainSelectionError, grid_chunk, level_axis, packed_limits_warning,
+    DomainSelectionError, check_packed_limits, grid_chunk, level_axis,
 };
 use crate::mesh::{MeshOrigin, NetCdfCells, PartitionedMesh};
 use dc_model::format::format_count;
@@ -114,7 +114,7 @@ pub fn split_path_and_selection(given: &Path) -> Result<(PathBuf, DomainSelectio
 /// not a regular one.
 ///
 /// # Errors
-/// When the file cannot be read, or an axis would be cut that must stay whole.
+/// When the file cannot be read, an axis would be cut that must stay whole, or the valid range is ambiguous.
 pub fn cut_axes(
     path: &Path,
     piped: Option<&[u8]>,
@@ -125,7 +125,10 @@ pub fn cut_axes(
         None => datasets::open(&File::open(path)?, Some(path), selection)?,
     };
     match opened {
-        Some(opened) if opened.is_netcdf => Ok(CutAxes::find(opened.data.header(), selection)?),
+        Some(opened) if opened.is_netcdf => {
+            check_packed_limits(opened.data.header(), selection)?;
+            Ok(CutAxes::find(opened.data.header(), selection)?)
+        }
         _ => Ok(None),
     }
 }
@@ -182,7 +185,6 @@ fn read_with_identity(
         (!is_named).then(|| format!("the domain is its variable {}", escaped(name))),
         level_axis(header, &selection)
             .map(|axis| format!("a cell costs the number of its effective levels along {}", escaped(axis))),
-        header.variable(name).and_then(packed_limits_warning),
         ineffective_zeros_note(&domain),
     ];
     let file = if file.metadata()?.is_dir() {

@@ -306,6 +306,8 @@ impl NetCdf4File {
 }
 
 impl SlabSource for NetCdf4File {
+    const HAS_DEFAULT_FILL_VALUES: bool = true;
+
     fn chunk_lengths(&self, header: &NetCdfHeader, nth: usize) -> Option<Vec<u64>> {
         let ((group, id), _lock) = (self.ids[nth], lock_library());
         let (mut storage, mut lengths) = (0, vec![0; header.variables[nth].dimensions.len()]);

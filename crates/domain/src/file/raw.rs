@@ -4,7 +4,7 @@
 use super::datasets::{SlabDataset, SlabSource, try_alloc_buffer, unreadable};
 use crate::DomainError;
 use crate::dtype::Dtype;
-use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfVariable};
+use crate::netcdf::{NetCdfHeader, NetCdfVariable};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
@@ -48,9 +48,7 @@ impl<'a> RawArrayShape<'a> {
     pub(super) fn open(self, file: File) -> Result<SlabDataset<RawArrayFile>, DomainError> {
         let mut header = NetCdfHeader::new(AXIS_NAMES.into_iter().zip(self.lengths.iter().copied()));
         let axes = (0..self.lengths.len()).rev().collect();
-        // NetCDF's default fill values are numbers like any other here.
-        let no_fill = NetCdfAttribute::from_numbers("_FillValue", [f64::NAN]);
-        let variable = NetCdfVariable::new(self.text, self.dtype.netcdf_type(), axes, vec![no_fill]);
+        let variable = NetCdfVariable::new(self.text, self.dtype.netcdf_type(), axes, Vec::new());
         let (expected, found) = (header.value_bytes(&variable), file.metadata().map_err(unreadable)?.len());
         if expected != found {
             return Err(DomainError::Unreadable(format!(

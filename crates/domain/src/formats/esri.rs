@@ -21,37 +21,20 @@ const HEADER_KEYS: [&str; 10] = [
     "nodata_value",
 ];
 
-/// The text encoding of an ESRI ASCII file.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EsriTextEncoding {
-    /// Length of the byte order mark.
-    bom_bytes: u64,
-    /// Whether the file is in UTF-16, where each character of a grid has a zero byte.
-    is_utf16: bool,
-}
-
-/// The encoding of a file that begins like an ESRI ASCII grid; `None` for other files.
-pub(crate) fn detect_esri_encoding(begin: &[u8]) -> Option<EsriTextEncoding> {
-    let (mark_bytes, is_utf16) = match begin {
-        [0xef, 0xbb, 0xbf, ..] => (3, false),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => (2, true),
-        [0, ..] | [_, 0, ..] => (0, true),
-        _ => (0, false),
-    };
-    let text = begin.iter().skip(mark_bytes).filter(|byte| **byte != 0 || !is_utf16);
-    let text: Vec<u8> = text.copied().collect();
-    let word = text.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let is_grid = HEADER_KEYS.iter().any(|key| key.as_bytes().eq_ignore_ascii_case(word));
-    is_grid.then_some(EsriTextEncoding { bom_bytes: mark_bytes as u64, is_utf16 })
+/// Whether a text begins like an ESRI ASCII grid.
+pub(crate) fn is_format_of(begin: &[u8]) -> bool {
+    let word = begin.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    HEADER_KEYS.iter().any(|key| key.as_bytes().eq_ignore_ascii_case(word))
 }
 
 impl GeoReference {
-    /// Reads the georeference of an ESRI ASCII grid of `ny` rows from the file's first bytes; `None` for other files.
+    /// Reads the georeference of an ESRI ASCII grid of `ny` rows from the start of its text; `None` for other files.
     #[must_use]
-    pub fn from_esri_header(begin: &[u8], ny: u32) -> Option<Self> {
-        let text =
-            begin.iter().skip(detect_esri_encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
-        let text: String = text.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
+    pub fn from_esri_header(begin: &str, ny: u32) -> Option<Self> {
+        if !is_format_of(begin.as_bytes()) {
+            return None;
+        }
+        let text = begin.to_ascii_lowercase();
         let words: Vec<&str> = text.split_ascii_whitespace().take(2 * HEADER_KEYS.len()).collect();
         let (pairs, _) = words.as_chunks::<2>();
         let number = |key: &str| pairs.iter().find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
@@ -68,7 +51,6 @@ impl GeoReference {
 pub(crate) struct EsriDecoder {
     meaning: CellInterpretation,
     condition: Option<CellCondition>,
-    encoding: EsriTextEncoding,
     len_bytes: u64,
     /// Position of the next byte.
     offset: u64,
@@ -96,16 +78,10 @@ struct EsriGridState {
 }
 
 impl EsriDecoder {
-    pub(crate) fn new(
-        meaning: CellInterpretation,
-        condition: Option<CellCondition>,
-        encoding: EsriTextEncoding,
-        len_bytes: u64,
-    ) -> Self {
+    pub(crate) fn new(meaning: CellInterpretation, condition: Option<CellCondition>, len_bytes: u64) -> Self {
         Self {
             meaning,
             condition,
-            encoding,
             len_bytes,
             offset: 0,
             word: Vec::new(),
@@ -122,9 +98,6 @@ impl EsriDecoder {
         for byte in bytes {
             let at = self.offset;
             self.offset += 1;
-            if at < self.encoding.bom_bytes || *byte == 0 && self.encoding.is_utf16 {
-                continue;
-            }
             if byte.is_ascii_whitespace() {
                 if !self.word.is_empty() {
                     self.word()?;

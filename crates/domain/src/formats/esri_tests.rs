@@ -53,16 +53,24 @@ fn esri_header_accepts_any_order_case_and_line_ends() {
 fn esri_grid_in_utf_16_is_read() {
     let text = format!("{HEADER}1 0 -1\r\n2.5 3 4\r\n");
     let plain = read(text.as_bytes(), CellInterpretation::Auto, "", 99).unwrap();
-    for text in [text.clone(), format!("\u{feff}{text}")] {
-        for bytes in [
-            text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>(),
-            text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        ] {
-            assert_eq!(read(&bytes, CellInterpretation::Auto, "", 3), Ok(plain.clone()));
-        }
+    let marked = format!("\u{feff}{text}");
+    for bytes in [
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>(),
+        marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ] {
+        assert_eq!(read(&bytes, CellInterpretation::Auto, "", 3), Ok(plain.clone()));
     }
     let holed = text.replace("2.5", "2\0\0");
     assert!(read(holed.as_bytes(), CellInterpretation::Auto, "", 99).is_err(), "a damaged file is no UTF-16");
+}
+
+#[test]
+fn large_values_are_not_missing() {
+    let text = format!("{HEADER}1e14 2e15 -1\n3e19 1e20 1e300\n");
+    assert_eq!(render_mask(&text, ">0"), "110 111");
+    assert_eq!(render_mask(&text, ""), "110 111");
+    let error = read(text.as_bytes(), CellInterpretation::Weights, "", 99).unwrap_err();
+    assert!(matches!(error, DomainError::InvalidWeight { x: 2, y: 1, .. }), "{error}");
 }
 
 #[test]

@@ -159,6 +159,7 @@ impl NetCdfGridReader {
 
     /// Reads all of the grid's values from a dataset, and builds the domain.
     pub(crate) fn read(mut self, data: &mut dyn ArrayDataset) -> Result<Domain, DomainError> {
+        self.conventions.restrict_to_format_of(data);
         let mut chunk = Vec::new();
         while self.next_value_offset < self.end_offset {
             self.at = self.next_value_offset;

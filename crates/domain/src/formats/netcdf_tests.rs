@@ -144,7 +144,7 @@ fn missing_values_are_not_effective() {
     let of = |kind, values: &[f64]| {
         NetCdfFileBuilder::new(NetCdfVersion::Classic, &YX).variable("v", &[0, 1], kind, values)
     };
-    let temperatures = [0., 2.5, -9., NAN, -1., 1e20];
+    let temperatures = [0., 2.5, -9., NAN, -1., NAN];
     assert_eq!(render_mask(&of(NetCdfType::Float, &temperatures).bytes(), ""), "111 010");
     assert_eq!(render_mask(&of(NetCdfType::Float, &temperatures).bytes(), "v:valid"), "111 010");
     assert_eq!(
@@ -154,6 +154,12 @@ fn missing_values_are_not_effective() {
     );
     let filled = of(NetCdfType::Float, &temperatures).attribute("_FillValue", NetCdfType::Float, &[-9.]);
     assert_eq!(render_mask(&filled.bytes(), ""), "110 010");
+    let large = [1e15, 1e20, 9.969_209_968_386_869e36, 1., 2., 3.];
+    assert_eq!(
+        render_mask(&of(NetCdfType::Float, &large).bytes(), "v:>0"),
+        "110 111",
+        "the default fill value"
+    );
     // A fill value of another precision than the values.
     let filled = of(NetCdfType::Float, &[0.1, 2., 3., 4., 5., 6.]).attribute(
         "missing_value",

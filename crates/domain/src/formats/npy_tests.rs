@@ -107,7 +107,7 @@ fn npy_errors_name_their_cell_or_position() {
         (
             npy_file(1, "<f8", false, "(1, 2)", &f8(&[1.0, f64::INFINITY])),
             CellInterpretation::Auto,
-            "cell 1, 0 is inf; a weight is a whole number from 0 to 4294967295: mask:FILE takes all cells that have a number, and leaves those without out",
+            "cell 1, 0 is inf; a weight is a whole number from 0 to 4294967295: make a mask by a condition, as in 'FILE:>0'",
         ),
         (
             npy_file(1, "|b1", false, "(1, 1)", &[1]),
@@ -245,12 +245,12 @@ proptest! {
 }
 
 #[test]
-fn nan_and_fill_values_are_not_effective() {
+fn nan_is_not_effective() {
     let f8 = |values: &[f64]| values.iter().flat_map(|value| value.to_le_bytes()).collect::<Vec<_>>();
     for (values, sea) in [
         // Among missing values a temperature of 0 is effective; a truth value of 0 is not.
         ([f64::NAN, 0.0, 17.5, -1.0], 3),
-        ([1e20, 0.0, 17.5, -1.0], 3),
+        ([1e20, 1e15, 17.5, -1.0], 4),
         ([f64::NAN, 0.0, 1.0, 1.0], 2),
         ([0.0, 0.0, 17.5, 3.0], 2),
     ] {

@@ -3,7 +3,7 @@
 use crate::DomainError;
 
 /// First bytes of other formats, their names, and how to convert them.
-const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 10] = [
+const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 7] = [
     (b"GRIB", "a GRIB file", "cdo -f nc copy FILE OUT.nc makes a NetCDF file of it"),
     (b"PK\x03\x04", "a zip archive, as .npz is", "unzip it, and give one of its .npy files"),
     (b"\x1f\x8b", "compressed by gzip", "gunzip it first"),
@@ -11,13 +11,9 @@ const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 10] = [
     (b"\xfd7zXZ", "compressed by xz", "unxz it first"),
     (b"\x28\xb5\x2f\xfd", "compressed by zstd", "unzstd it first"),
     (b"\x89PNG", "a PNG image", IMAGE_ADVICE),
-    (b"\xff\xfe", "text in UTF-16", UTF16_ADVICE),
-    (b"\xfe\xff", "text in UTF-16", UTF16_ADVICE),
-    (b"\xef\xbb\xbf", "text with a byte-order mark", "save it without"),
 ];
 const IMAGE_ADVICE: &str =
     "gdal_translate -of PNM, or ImageMagick's convert FILE field.pgm, makes weights of it";
-const UTF16_ADVICE: &str = "iconv -f UTF-16 -t ASCII FILE converts it";
 
 /// The error for a file of an unsupported or unknown format that starts with `bytes`.
 pub(crate) fn unsupported_format_error(bytes: &[u8]) -> DomainError {

@@ -36,7 +36,9 @@ impl CoastalGrid {
             _ => false,
         };
         let is_graph = !node.contains(&b'.') && MeshGraph::looks_like_metis_graph(begin);
-        let has_numbers = leading_numbers(counts).len() >= 2 && leading_numbers(node).len() >= 4;
+        // The second line of a mask has no count of nodes, which is above 1.
+        let has_counts = matches!(leading_numbers(counts)[..], [_, nodes, ..] if nodes > 1.0);
+        let has_numbers = has_counts && leading_numbers(node).len() >= 4;
         has_numbers && !is_image && !is_graph && !title.contains(&0)
     }
 

@@ -101,7 +101,6 @@ impl MeshGraph {
 /// Splits a METIS graph file into lines. An empty line is a cell without neighbours, so the final line end does not
 /// start another.
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n')
 }
 

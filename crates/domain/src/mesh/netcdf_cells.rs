@@ -130,7 +130,8 @@ impl NetCdfCells {
         let adjacent_values = inner_axes.map(|axis| axis.length).fold(1, u64::saturating_mul);
         let dimensions = axes.iter().map(|axis| axis.dimension).collect();
         let selected = NetCdfVariable { dimensions, begin, ..field.clone() };
-        let conventions = CfConventions::from_variable(field);
+        let mut conventions = CfConventions::from_variable(field);
+        conventions.restrict_to_format_of(data);
         let mut counter = LevelCounter::new(cells as u32, 1, conventions.condition(selection))?;
         let mut index = 0;
         for_each_chunk(data, &selected, |chunk| {

@@ -147,11 +147,12 @@ class Domains(unittest.TestCase):
                 variable = file.createVariable("t", "i2", ("y", "x"))
                 variable[:] = INDEX
                 variable.setncatts({"scale_factor": numpy.float32(0.1), "valid_range": limit})
+            if limit is limits[2]:
+                self.assertIn("valid_range of the packed variable t has floats", refused("packed.nc:t:valid"))
+                continue
             values = netCDF4.Dataset("packed.nc")["t"][:]
             assert_array_equal(costs("packed.nc:t:valid"), ~numpy.ma.getmaskarray(values))
             assert_array_equal(costs("packed.nc:t:<=30"), (values <= 30).filled(False))
-            said = dcrun("--plan", "--domain", "packed.nc:t:valid")[1]
-            self.assertEqual("valid_range" in said, limit.dtype.kind == "f", said)
 
 
 class Results(unittest.TestCase):

@@ -48,6 +48,11 @@ class Stores(unittest.TestCase):
                 with self.subTest(version=version, selection=selection):
                     xarray.testing.assert_equal(self.merged(f"data.zarr:{selection}"), result)
 
+    def test_default_fill_values_of_netcdf_are_numbers(self) -> None:
+        image = xarray.DataArray(numpy.array([[65535, 7], [0, 65535]], "u2"), dims=("y", "x"), name="v")
+        image.to_zarr("image.zarr", zarr_format=3)
+        self.assertEqual(sum(map(int, dcrun("image.zarr:v:>0", "printenv", "DC_CELLS").stdout.split())), 3)
+
     def test_resume_notices_a_changed_chunk(self) -> None:
         DATA.sea.to_zarr("sea.zarr")
         self.assertEqual(dcrun("sea.zarr", "--spool", "job", "test", "-e", "go").returncode, 1)
