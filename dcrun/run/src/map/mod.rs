@@ -9,6 +9,7 @@ pub(crate) mod counters;
 pub(crate) mod inputs;
 pub(crate) mod pieces;
 mod programs;
+mod recognise;
 mod records;
 pub(crate) mod resume;
 pub mod shuffle;
@@ -62,7 +63,7 @@ pub struct MapOptions {
     #[arg(long, value_name = "SIZE", requires = "map", help_heading = "Work")]
     pub(crate) piece: Option<String>,
 
-    /// What a piece keeps whole: lines, csv, fasta, fastq, sam, vcf, lines:N, separator:TEXT or file [default: lines]
+    /// What a piece keeps whole: lines, csv, fasta, fastq, sam, vcf, lines:N, separator:TEXT or file [default: recognised]
     #[arg(long, value_name = "FORMAT", requires = "map", help_heading = "Work")]
     pub records: Option<OsString>,
 
@@ -100,10 +101,15 @@ pub(crate) struct MapRequest {
     /// Whether a file that this host lacks is looked for on the nodes.
     pub may_be_on_other_nodes: bool,
     piece_bytes: Option<u64>,
-    records: RecordFormat,
+    /// `None` if each input's own format decides.
+    records: Option<RecordFormat>,
     header: Header,
-    /// The values of `--records` and `--header`, if the user has given one of them or `--piece`.
-    declared_records: Option<[OsString; 2]>,
+    /// The values of `--records` and `--header`, for the process that cuts a decompressor's output.
+    records_text: Option<OsString>,
+    header_text: String,
+    has_given_header: bool,
+    /// Whether the user has given `--records`, `--header` or `--piece`.
+    cuts_compressed_files: bool,
     /// Whether the job was begun by a release in which compressed files and objects were one piece each.
     cuts_only_plain_files: bool,
     /// Whether each merge only joins results, so that the outputs of several mappers can be one result.
@@ -284,10 +290,9 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
         (None, Some("vcf")) => "^#",
         (None, _) => "0",
     };
-    let mut declared_records = None;
-    if piece.is_some() || records.is_some() || header.is_some() {
-        declared_records = Some([records.clone().unwrap_or_else(|| "lines".into()), header_text.into()]);
-    }
+    let has_given_header = header.is_some();
+    let cuts_compressed_files = piece.is_some() || records.is_some() || has_given_header;
+    let records_text = records.clone();
     let Some(header) = Header::parse(header_text) else {
         let given = header_text.escape_debug();
         return Err(map_error(format!(
@@ -295,9 +300,9 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
         )));
     };
     let records = match (records, reader) {
-        (Some(given), _) => RecordFormat::parse(given.as_bytes()).map_err(map_error)?,
-        (None, Some(_)) => RecordFormat::WholeFile,
-        (None, None) => RecordFormat::Lines(1),
+        (Some(given), _) => Some(RecordFormat::parse(given.as_bytes()).map_err(map_error)?),
+        (None, Some(_)) => Some(RecordFormat::WholeFile),
+        (None, None) => None,
     };
     if cli.kernel.is_empty() {
         return Err(map_error("--map needs files: dcrun --map COMMAND [--reduce COMMAND] FILE..."));
@@ -338,7 +343,10 @@ pub(crate) fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSo
         piece_bytes,
         records,
         header,
-        declared_records,
+        records_text,
+        header_text: header_text.to_owned(),
+        has_given_header,
+        cuts_compressed_files,
         cuts_only_plain_files: false,
         only_joins_results: cli.merge.iter().all(|merge| merge.as_bytes().starts_with(b"concat:")),
         output,
@@ -362,7 +370,8 @@ pub(crate) fn script_env_var(work: &SubtaskSource) -> Option<(OsString, OsString
     let SubtaskSource::Pieces(map) = work else { return None };
     let program = std::env::current_exe().unwrap_or_default().to_string_lossy().replace('\'', r"'\''");
     let sort = if map.sorts_lines { SORT_LINES } else { "" };
-    let has_line_input = map.has_line_output && map.records.ends_with_newline();
+    let has_line_input =
+        map.has_line_output && map.records.as_ref().is_none_or(RecordFormat::ends_with_newline);
     let [input, output] =
         [has_line_input, map.has_line_output].map(|it| if it { "whole_lines" } else { "cat" });
     let scheduler = map.scheduler.clone().unwrap_or_default().replace('\'', r"'\''");

@@ -4,6 +4,7 @@
 use super::MapRequest;
 use super::bgzip::BgzipReader;
 use super::inputs::{MapInput, piped_input_name};
+use super::recognise::{SAMPLE_BYTES, recognise};
 use super::records::RecordFormat;
 use super::store::{self, ObjectReader};
 use crate::prepare::JobSetupError;
@@ -11,7 +12,8 @@ use crate::request::COUNT_MAX;
 use dc_model::Subtask;
 use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_sys::files::escaped;
-use std::ffi::OsStr;
+use flate2::read::MultiGzDecoder;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::ffi::OsStrExt;
@@ -193,8 +195,10 @@ impl PieceCutter<'_> {
         {
             return self.add_compressed(&source, file.as_ref(), bytes, workers);
         }
-        if name.extension() == Some("bgz".as_ref()) && self.map.records != RecordFormat::WholeFile {
-            self.note(name, "is not unpacked: give it a name that ends with .gz");
+        if name.extension() == Some("bgz".as_ref()) && self.map.records != Some(RecordFormat::WholeFile) {
+            return Err(io::Error::other(
+                "to unpack it, give it a name that ends with .gz; --records file passes it on as it is",
+            ));
         }
         match file {
             Some(file) => self.add_ranges(&source, file, bytes),
@@ -219,9 +223,45 @@ impl PieceCutter<'_> {
         }
     }
 
-    fn add_ranges(&mut self, source: &PieceSource<'_>, text: impl Read + Seek, bytes: u64) -> io::Result<()> {
+    /// The records between which an input is cut, also as a value of `--records`. `name` is that of the unpacked file.
+    fn choose_records(
+        &mut self,
+        source: &PieceSource<'_>,
+        name: &Path,
+        sample: &[u8],
+    ) -> io::Result<(RecordFormat, OsString)> {
+        if let Some(records) = &self.map.records {
+            return Ok((records.clone(), self.map.records_text.clone().unwrap_or_default()));
+        }
+        let found = recognise(name, sample);
+        let mut records = found.records;
+        if found.may_have_header && !self.map.has_given_header {
+            self.note(
+                source.name,
+                "is one piece: --header 1 cuts it and repeats its header, --header 0 cuts it without",
+            );
+            records = "file";
+        }
+        Ok((RecordFormat::parse(records.as_bytes()).map_err(io::Error::other)?, records.into()))
+    }
+
+    fn add_ranges(
+        &mut self,
+        source: &PieceSource<'_>,
+        mut text: impl Read + Seek,
+        bytes: u64,
+    ) -> io::Result<()> {
+        let mut records = RecordFormat::WholeFile;
+        if bytes > self.piece_bytes {
+            let mut sample = Vec::new();
+            if self.map.records.is_none() {
+                text.by_ref().take(SAMPLE_BYTES).read_to_end(&mut sample)?;
+                text.rewind()?;
+            }
+            (records, _) = self.choose_records(source, source.name, &sample)?;
+        }
         let (header, ranges) =
-            self.map.records.cut(BufReader::new(text), bytes, &self.map.header, self.piece_bytes)?;
+            records.cut(BufReader::new(text), bytes, &self.map.header, self.piece_bytes)?;
         for (offset, length) in ranges {
             let mut args = source.arguments(offset, length);
             if header > 0 && offset > 0 {
@@ -243,16 +283,28 @@ impl PieceCutter<'_> {
         let map = self.map;
         let cost = self.cost_of_whole(source);
         let mut args = source.arguments(0, bytes);
-        let may_cut = map.records != RecordFormat::WholeFile && !map.cuts_only_plain_files;
-        let Some(declared) = map.declared_records.as_ref().filter(|_| may_cut) else {
+        let may_cut = map.records != Some(RecordFormat::WholeFile) && !map.cuts_only_plain_files;
+        if !may_cut || !map.cuts_compressed_files {
             if may_cut && workers > 1 && bytes > self.piece_bytes {
                 self.note(source.name, "is one piece: with --records or --piece several cores map it");
             }
             self.add_mapper(source, cost, args);
             return Ok(());
-        };
+        }
+        let mut sample = Vec::new();
+        if let Some(mut file) = file {
+            // What is not gzip is recognised by its name alone, and damage is reported by the mapper.
+            let _ = MultiGzDecoder::new(file).take(SAMPLE_BYTES).read_to_end(&mut sample);
+            file.rewind()?;
+        }
+        let (records, records_text) =
+            self.choose_records(source, &source.name.with_extension(""), &sample)?;
+        if records == RecordFormat::WholeFile {
+            self.add_mapper(source, cost, args);
+            return Ok(());
+        }
         if let Some(reader) = file.and_then(|file| BgzipReader::open(file, bytes)) {
-            return self.add_bgzip(source, reader);
+            return self.add_bgzip(source, reader, &records);
         }
         if !map.only_joins_results && !map.has_reducers() {
             self.note(source.name, "is one piece for this kind of --merge: a file of bgzip can be cut");
@@ -269,7 +321,7 @@ impl PieceCutter<'_> {
         }
         args.resize(6, Vec::new());
         args.extend([b"stream".to_vec(), number_word(piece_bytes)]);
-        args.extend(declared.iter().map(|word| word.as_bytes().to_vec()));
+        args.extend([records_text.as_bytes().to_vec(), map.header_text.clone().into_bytes()]);
         let count = workers.to_string();
         self.add_subtask(
             cost,
@@ -282,11 +334,16 @@ impl PieceCutter<'_> {
         Ok(())
     }
 
-    fn add_bgzip(&mut self, source: &PieceSource<'_>, mut reader: BgzipReader<'_>) -> io::Result<()> {
+    fn add_bgzip(
+        &mut self,
+        source: &PieceSource<'_>,
+        mut reader: BgzipReader<'_>,
+        records: &RecordFormat,
+    ) -> io::Result<()> {
         let bytes = reader.text_bytes();
         check_count(bytes / self.piece_bytes)?;
         let (header, ranges) =
-            self.map.records.cut(BufReader::new(&mut reader), bytes, &self.map.header, self.piece_bytes)?;
+            records.cut(BufReader::new(&mut reader), bytes, &self.map.header, self.piece_bytes)?;
         for (offset, length) in ranges {
             let (blocks, before) = reader.blocks_of(offset..offset + length);
             let mut args = source.arguments(offset, length);

@@ -86,6 +86,21 @@ b",c'; seq 900 | sed 's/.*/&,"x\n""&""\n"/'; } >t.csv
 }
 
 #[test]
+fn records_that_are_not_named_stay_whole() {
+    compare(
+        &with_text(),
+        r#"seq 600 | sed 's/.*/@&\nAC\n+\n@&/' >reads; gzip -k reads
+        for input in reads reads.gz -; do same "map 'paste - - - -' $input <reads" 'paste - - - - <reads'; done
+        test "$(map 'echo piece' reads | wc -l)" -gt 1
+        { echo id,note; seq 900 | sed 's/.*/&,"x\n&"/'; } >t.csv; gzip -k t.csv
+        for input in t.csv t.csv.gz -; do same "map 'tail -n +2' $input <t.csv" 'tail -n +2 t.csv'; done
+        same 'map "tail -n +2 | paste - -" --header 1 t.csv' 'tail -n +2 t.csv | paste - -'
+        test "$(map 'echo piece' --header 1 t.csv | wc -l)" -gt 1
+        cp reads.gz reads.bgz; ! map cat reads.bgz 2>said || exit; grep -q 'ends with .gz' said"#,
+    );
+}
+
+#[test]
 fn reducers_give_what_one_reducer_gives() {
     compare(
         &with_text(),
