@@ -10,7 +10,7 @@ use thiserror::Error;
 pub enum MergeError {
     /// The subtask completed without a result, or the file is gone.
     #[error(
-        "{subtask} left no result: its program must commit one (dcspool result, dc_result), or print it: up to 1 MiB for a table (dc 1.0 on its node), else with --result stdout"
+        "{subtask} left no result: its program must commit one (dcspool result, dc_result), or print it with --result stdout"
     )]
     Missing { subtask: String },
     /// The result file's header or payload is damaged or unreadable.
@@ -105,9 +105,9 @@ pub enum MergeError {
     #[error("the results have the variables {variables}, and an array has one type; merge into grid:FILE.nc")]
     SeveralTypes { variables: String },
     #[error(
-        "{count} names are given, and a cell of the results has {variables}: give a name for each, or none"
+        "the names {names} do not fit the results, whose cells have {variables}: use their names, or give a new one for each in this order"
     )]
-    Names { count: usize, variables: String },
+    Names { names: String, variables: String },
     /// A table would have too many columns.
     #[error(
         "the results name more than {max} columns, {subtask} the last; in a table each has the same few names"

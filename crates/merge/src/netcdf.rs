@@ -72,22 +72,53 @@ impl NetCdfOutput {
     fn named_variables(&self, content: &ResultContent) -> Result<Vec<ResultVariable>, MergeError> {
         let count = self.names.len();
         let mut all = match content.variables() {
-            all if count == 0 || count == all.len() => all.to_vec(),
-            [one] if (one.values as usize).is_multiple_of(count) => {
+            [one] if count > 1 && (one.values as usize).is_multiple_of(count) => {
                 let values = one.values / count as u32;
                 vec![
                     ResultVariable { values, axes: Vec::new(), attributes: Vec::new(), ..one.clone() };
                     count
                 ]
             }
-            _ => return Err(MergeError::Names { count, variables: content.variables_signature() }),
+            all => all.to_vec(),
         };
-        for (variable, (name, units)) in all.iter_mut().zip(&self.names) {
+        let positions = match count > content.variables().len() {
+            true => (all.len() == count).then(|| (0..count).collect()),
+            false => self.positions_of_names(&all),
+        };
+        let positions = positions.ok_or_else(|| MergeError::Names {
+            names: self.names.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", "),
+            variables: content.variables_signature(),
+        })?;
+        for (position, (name, units)) in positions.into_iter().zip(&self.names) {
+            let variable = &mut all[position];
             variable.name = Some(name.clone());
             variable.attributes.retain(|it| units.is_none() || it.name != "units");
             variable.attributes.extend(units.iter().map(|units| NetCdfAttribute::from_text("units", units)));
         }
         Ok(all)
+    }
+
+    /// The variable that each of the user's names stands for. One of the kernel's own names means that variable. Other
+    /// names replace the remaining ones in order, which is refused if it leaves a choice.
+    fn positions_of_names(&self, variables: &[ResultVariable]) -> Option<Vec<usize>> {
+        let find = |is_same: &dyn Fn(&str) -> bool| {
+            variables.iter().position(|it| it.name.as_deref().is_some_and(is_same))
+        };
+        let mut known = Vec::new();
+        for (name, _) in &self.names {
+            let position = find(&|own| own == name).or_else(|| find(&|own| own.eq_ignore_ascii_case(name)));
+            if position.is_some() && known.contains(&position) {
+                return None;
+            }
+            known.push(position);
+        }
+        let new_names = known.iter().filter(|position| position.is_none()).count();
+        let is_in_order = known.iter().enumerate().all(|(nth, position)| position.is_none_or(|it| it == nth));
+        if new_names > 0 && known.len() != variables.len() || new_names > 1 && !is_in_order {
+            return None;
+        }
+        let mut remaining = (0..variables.len()).filter(|position| !known.contains(&Some(*position)));
+        known.iter().map(|position| position.or_else(|| remaining.next())).collect()
     }
 
     /// Writes all of the NetCDF file but the variables of the results. `are_exact` says whether doubles hold all
@@ -246,5 +277,34 @@ fn netcdf_storage_type(dtype: Dtype, are_exact: bool) -> Dtype {
         Dtype::U4 => Dtype::F8,
         Dtype::I8 | Dtype::U8 if are_exact => Dtype::F8,
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Layout;
+    use dc_spool::result::ResultFormat;
+
+    #[test]
+    fn names_of_the_kernel_are_matched_by_name() {
+        let format = ResultFormat::new(Dtype::F8, Layout::Block, 1, 0).unwrap();
+        let unnamed = ResultDescription::from_format(format).variables.remove(0);
+        let variables = ["wind", "theta", "q"]
+            .map(|name| ResultVariable { name: Some(name.to_owned()), ..unnamed.clone() });
+        for (names, positions) in [
+            ("q,THETA[K],wind[m/s]", Some(vec![2, 1, 0])),
+            ("theta[K]", Some(vec![1])),
+            ("a,b,c", Some(vec![0, 1, 2])),
+            ("a,theta,c", Some(vec![0, 1, 2])),
+            ("theta,q,u", Some(vec![1, 2, 0])),
+            ("theta,a,b", None),
+            ("a,b", None),
+            ("q,Q,wind", None),
+        ] {
+            let given = NetCdfOutput::parse_variable_names(names).unwrap();
+            let output = NetCdfOutput::new(NetCdfOutputLayout::for_plain_grid(1, 1), None, given);
+            assert_eq!(output.positions_of_names(&variables), positions, "{names}");
+        }
     }
 }

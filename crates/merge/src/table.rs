@@ -3,7 +3,7 @@
 pub(crate) mod cell;
 
 use crate::{MergeError, MergePart, ResultStreamError};
-use cell::{append_csv_row, escape_formula, read_result_as_text, result_fields};
+use cell::{DEFAULT_COLUMN_NAME, append_csv_row, escape_formula, read_result_as_text, result_fields};
 use dc_model::SubtaskArgs;
 use dc_spool::result::ResultStore;
 use dc_sys::files::AtomicFile;
@@ -90,11 +90,13 @@ impl ResultTableWriter<'_> {
     /// Reads and verifies every result, and collects the columns that they name.
     fn collect_columns(&self) -> Result<ResultColumns, MergeError> {
         let mut columns = ResultColumns::default();
+        let mut has_results = false;
         for row in &self.sheet.rows {
             if row.values.iter().count() != self.sheet.columns.len() {
                 return Err(MergeError::NoParameters { subtask: row.part.label() });
             }
             let Some(text) = self.result_text(row)? else { continue };
+            has_results = true;
             for (name, _) in result_fields(&text) {
                 if columns.index_by_name.contains_key(name) {
                     continue;
@@ -105,6 +107,9 @@ impl ResultTableWriter<'_> {
                 columns.index_by_name.insert(name.to_vec(), columns.names.len());
                 columns.names.push(name.to_vec());
             }
+        }
+        if has_results && columns.names.is_empty() {
+            columns.names.push(DEFAULT_COLUMN_NAME.to_vec());
         }
         Ok(columns)
     }

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::io::Read;
 
 /// The name of the table column for results that name no columns.
-const DEFAULT_COLUMN_NAME: &[u8] = b"result";
+pub(super) const DEFAULT_COLUMN_NAME: &[u8] = b"result";
 
 /// Reads and verifies a result as text: opaque bytes are text without the blanks around it, typed values are
 /// numbers with a blank between.
@@ -31,12 +31,12 @@ pub(crate) fn read_result_as_text(part: &MergePart, reader: &ResultReader) -> Re
 }
 
 /// The columns that a result fills, with their values: one for each line if all lines are `name=value` with distinct
-/// names; otherwise one column with the whole text.
+/// names; otherwise one column with the whole text. An empty result fills none.
 pub(super) fn result_fields(text: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut names = HashSet::new();
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     let named = lines.map(|line| split_name_and_value(line).filter(|(name, _)| names.insert(*name)));
-    let named = named.collect::<Option<Vec<_>>>().filter(|named| !named.is_empty());
+    let named = named.collect::<Option<Vec<_>>>();
     named.unwrap_or_else(|| vec![(DEFAULT_COLUMN_NAME, text)])
 }
 
@@ -68,9 +68,12 @@ pub(super) fn append_csv_row<'a>(out: &mut Vec<u8>, separator: u8, cells: impl I
         if at > 0 {
             out.push(separator);
         }
-        // Many readers, `dcrun --subtasks` too, take a line that begins with # for a comment.
+        // Many readers take a line that begins with # for a comment, and remove the blanks around a field.
         let is_comment = at == 0 && cell.starts_with(b"#");
-        if is_comment || cell.iter().any(|byte| *byte == separator || b"\"\r\n".contains(byte)) {
+        if is_comment
+            || cell.trim_ascii() != cell
+            || cell.iter().any(|byte| *byte == separator || b"\"\r\n".contains(byte))
+        {
             out.push(b'"');
             for byte in cell {
                 out.extend(std::iter::repeat_n(*byte, if *byte == b'"' { 2 } else { 1 }));

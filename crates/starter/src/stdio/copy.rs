@@ -1,38 +1,49 @@
 //! A copy of a rank's standard output, which becomes the subtask's result if the program commits none itself.
 
-use dc_model::job::TABLE_RESULT_BYTES_MAX;
 use dc_model::{Attempt, SubtaskId};
-use dc_spool::result::{Dtype, Layout, ResultStore, ResultWriteError};
+use dc_spool::result::{Dtype, Layout, ResultStore, ResultWriteError, ResultWriter};
+
+/// Longer output goes to disk as it comes. Shorter output costs no file if the program commits a result.
+const BUFFERED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub struct OutputCopy {
     results: ResultStore,
-    /// `None` once the output is too long for a table.
-    bytes: Option<Vec<u8>>,
+    subtask: SubtaskId,
+    attempt: Attempt,
+    buffer: Vec<u8>,
+    /// What has gone to disk. An error counts only if the output is needed as the result.
+    written: Option<Result<ResultWriter, ResultWriteError>>,
 }
 
 impl OutputCopy {
     #[must_use]
-    pub fn new(results: ResultStore) -> Self {
-        Self { results, bytes: Some(Vec::new()) }
+    pub fn new(results: ResultStore, subtask: SubtaskId, attempt: Attempt) -> Self {
+        Self { results, subtask, attempt, buffer: Vec::new(), written: None }
     }
 
     pub fn append(&mut self, piece: &[u8]) {
-        self.bytes.take_if(|bytes| bytes.len() + piece.len() > TABLE_RESULT_BYTES_MAX);
-        if let Some(bytes) = &mut self.bytes {
-            bytes.extend_from_slice(piece);
+        self.buffer.extend_from_slice(piece);
+        if self.buffer.len() > BUFFERED_BYTES_MAX {
+            self.written = Some(self.write_buffer());
+            self.buffer.clear();
         }
     }
 
-    /// Commits the output of an attempt that has succeeded, unless it has a result or the output is empty or too long.
-    pub fn commit(self, subtask: SubtaskId, attempt: Attempt) -> Result<(), ResultWriteError> {
-        let Some(bytes) = self.bytes.filter(|bytes| !bytes.is_empty()) else { return Ok(()) };
-        if !matches!(self.results.meta(subtask, attempt), Ok(None)) {
-            return Ok(());
+    fn write_buffer(&mut self) -> Result<ResultWriter, ResultWriteError> {
+        let mut writer = match self.written.take() {
+            Some(written) => written?,
+            None => self.results.writer(self.subtask, self.attempt, Dtype::U1, Layout::Bytes, 1)?,
+        };
+        writer.append(&self.buffer)?;
+        Ok(writer)
+    }
+
+    /// Commits the output of an attempt that has succeeded, even if it is empty, unless the attempt has a result.
+    pub fn commit(mut self) -> Result<(), ResultWriteError> {
+        if matches!(self.results.meta(self.subtask, self.attempt), Ok(None)) {
+            self.write_buffer()?.finish()?;
         }
-        let mut writer = self.results.writer(subtask, attempt, Dtype::U1, Layout::Bytes, 1)?;
-        writer.append(&bytes)?;
-        writer.finish()?;
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ pub(crate) use stream::is_stream;
 use dc_domain::file::DomainFile;
 use dc_job::job::DurableSubtaskState;
 use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableMergeInput};
-use dc_model::job::{JobRecord, JobSubtasks, MergeKind, MergeTarget};
+use dc_model::job::{JobOptions, JobRecord, JobSubtasks, MergeKind, MergeTarget};
 use dc_model::{SubtaskId, exit};
 use dc_spool::result::ResultStore;
 use dc_sys::files::{OpenDir, escaped};
@@ -122,6 +122,20 @@ pub(crate) fn merge_part(subtasks: &JobSubtasks, id: SubtaskId, entry: &DurableS
         part.values = subtasks.label(id).map(Into::into);
     }
     part
+}
+
+/// Whether what a subtask prints becomes its result if it commits none.
+pub(crate) fn takes_printed_output(options: &JobOptions) -> bool {
+    let takes_text = |merge: &MergeTarget| match merge.kind {
+        MergeKind::Table => true,
+        // Every line would be on dcrun's output twice.
+        MergeKind::Concat => merge.path != Path::new("/dev/stdout") || options.streams.stdout.is_some(),
+        _ => false,
+    };
+    options.merges.iter().any(takes_text)
+        && !options.streams.result_stdout
+        && options.mpi.is_none()
+        && options.second_stage.is_none()
 }
 
 pub(crate) fn table_separator(path: &Path) -> u8 {

@@ -21,10 +21,20 @@ fn a_committed_result_counts_before_what_is_printed() {
 }
 
 #[test]
+fn printed_output_is_merged_even_if_it_is_empty_or_long() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        let table = "dcrun --subtasks runs.csv --merge table:out.csv sh -c '[ {x} = 2 ] || echo y={x}' >log";
+        assert_eq!(desk.output(&format!("{table}; cat out.csv")), "x,y,status 1,1,done 2,,done 3,3,done");
+        let concat = "dcrun --subtasks runs.csv --merge concat:all sh -c '[ {x} = 2 ] || seq {x}00000' >log";
+        desk.output(&format!("{concat}; {{ seq 100000; seq 300000; }} | cmp - all"));
+    }
+}
+
+#[test]
 fn a_merge_that_cannot_succeed_is_announced_at_the_first_result() {
     for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
         for (options, why) in
-            [("concat:all", "left no result"), ("sum:all.npy --result stdout", "opaque bytes")]
+            [("sum:all.npy", "left no result"), ("sum:all.npy --result stdout", "opaque bytes")]
         {
             let line = format!(
                 "exec dcrun --subtasks runs.csv --merge {options} sh -c 'echo 1; [ $0 = 1 ] || sleep 600' {{x}}"
