@@ -294,11 +294,9 @@ impl DrainThread {
             DrainTarget::File(..) | DrainTarget::Descriptor(_) => {
                 drop(target);
                 match copy {
-                    Some(copy) if commits.recv().unwrap_or(false) => {
-                        copy.commit(subtask, attempt).map_err(|error| {
-                            result_error(&format!("the result of subtask {subtask}: {error}"), Errno::EIO)
-                        })
-                    }
+                    Some(copy) if commits.recv().unwrap_or(false) => copy.commit().map_err(|error| {
+                        result_error(&format!("the result of subtask {subtask}: {error}"), Errno::EIO)
+                    }),
                     _ => Ok(()),
                 }
             }

@@ -90,8 +90,11 @@ pub(super) fn open_streams(
     } else {
         job.files.open_input(launch)?
     };
-    let mut copy =
-        if job.hello.options.output_is_result { Some(OutputCopy::new(result_store(job)?)) } else { None };
+    let mut copy = if job.hello.options.output_is_result {
+        Some(OutputCopy::new(result_store(job)?, launch.subtask, launch.attempt))
+    } else {
+        None
+    };
     // Standard error is no part of a result.
     let has_merged_outputs = copy.is_none() && job.files.has_merged_outputs(launch)?;
     let mut direct_files = Vec::new();

@@ -106,7 +106,8 @@ fn read_task_file(path: &str) -> Result<Vec<u8>, String> {
 /// Makes one array task of each non-blank line of a task file, with the line number as its index.
 fn parse_task_lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
     let (mut indices, mut lines) = (Vec::new(), Vec::new());
-    for (number, line) in (1..).zip(dc_lists::decoded(bytes).split(|byte| *byte == b'\n')) {
+    let text = dc_model::syntax::text::FileText::decode(bytes).exact().map_err(|error| error.to_string())?;
+    for (number, line) in (1..).zip(text.as_bytes().split(|byte| *byte == b'\n')) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         if line.contains(&0) || line.len() > LINE_BYTES_MAX {
             return Err(format!(

@@ -435,13 +435,10 @@ fn job_record_options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>)
     JobOptions { ranks, ranks_min, merges, streams, ..job.options.clone() }
 }
 
-/// Lets a program that only prints fill a table.
+/// Lets a program that only prints deliver its result.
 fn take_output_as_result(record: &mut JobRecord) {
     let options = &mut record.options;
-    options.node.output_is_result = options.merges.iter().any(|merge| merge.kind == MergeKind::Table)
-        && !options.streams.result_stdout
-        && options.mpi.is_none()
-        && options.second_stage.is_none();
+    options.node.output_is_result = crate::merge::takes_printed_output(options);
     // Output that is copied goes through a pipe, for which Python would hold its lines back.
     let is_set = record.env.iter().any(|variable| variable.starts_with(b"PYTHONUNBUFFERED="));
     if options.node.output_is_result && options.node.output_is_terminal && !is_set {
