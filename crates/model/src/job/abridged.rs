@@ -32,6 +32,7 @@ impl JobRecord {
             options: JobOptions {
                 node: NodeOptions::default(),
                 merge_command: Vec::new(),
+                sources: Vec::new(),
                 expected_ns: Vec::new(),
                 tile_grids: Default::default(),
                 region_cells: Default::default(),

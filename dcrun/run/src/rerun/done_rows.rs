@@ -1,6 +1,6 @@
 //! Collects what an ended job has done, from its directory or from its scheduler and nodes.
 
-use super::earlier_job::{JobScheduler, KnownJob, enter_saved_job};
+use super::earlier_job::{JobScheduler, KnownJob, end_at_scheduler, enter_saved_job};
 use super::results::{done_row, is_done, write_rows};
 use super::store::{Reruns, SavedJob};
 use super::{RerunError, SweepResults, environment};
@@ -8,6 +8,7 @@ use crate::naming::JobResolver;
 use crate::prepare::ProcessEnv;
 use crate::prepare::cluster::cluster_job_spec;
 use crate::request::SchedulerChoice;
+use crate::reuse::RunEnd;
 use dc_client::fetch::{LocatedResult, ResultDownloadError, ResultFetcher};
 use dc_client::nodes::{SharedNodeList, SocketNodeConnector};
 use dc_client::report::JobRunState;
@@ -24,6 +25,7 @@ use std::ffi::OsStr;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// A saved job that has ended.
 pub(super) struct EndedJob<'a> {
@@ -32,6 +34,8 @@ pub(super) struct EndedJob<'a> {
     /// The directory with the job's journal, if it has one.
     directory: Option<PathBuf>,
     at_scheduler: Option<(&'a mut JobScheduler, KnownJob)>,
+    /// When the job has ended, once its journal was read.
+    end: Option<RunEnd>,
 }
 
 /// A job's record and final state, and a directory that has its results.
@@ -54,7 +58,7 @@ impl Drop for Remains {
 impl<'a> EndedJob<'a> {
     pub fn find(saved: &'a SavedJob, scheduler: Option<&'a mut JobScheduler>) -> Result<Self, RerunError> {
         let local = JobResolver::new(|| Ok(None)).refresh(saved.job_uuid());
-        let mut job = Self { saved, status: None, directory: None, at_scheduler: None };
+        let mut job = Self { saved, status: None, directory: None, at_scheduler: None, end: None };
         if let Some(logged) = &local.logged {
             if logged.id.is_none() {
                 job.directory.clone_from(&local.directory);
@@ -103,6 +107,7 @@ impl<'a> EndedJob<'a> {
             let stored = Spool::resume(directory).map_err(|error| self.unreadable(error))?;
             let job = Job::from_stored(cluster_job_spec(&stored.job), &stored.job, &stored.replay.records);
             let states = job.map_err(|error| self.unreadable(error))?.durable().subtasks.clone();
+            self.end = Some(crate::prepare::end_of_run(&stored.spool, &stored.replay));
             return Ok(Some(Remains {
                 record: stored.job,
                 states,
@@ -163,8 +168,22 @@ impl<'a> EndedJob<'a> {
         ResultStore::open(spool.dir(), job).map_err(|error| self.unreadable(error))
     }
 
-    /// Writes the file of the job's done rows, unless the job has left a complete one.
+    /// Writes the file of the job's done rows, and gives it the date of the job's end.
     pub fn save_done_rows(&mut self) -> Result<(), RerunError> {
+        self.write_done_rows()?;
+        if self.end.is_none()
+            && let Some((scheduler, run)) = &mut self.at_scheduler
+        {
+            self.end = Some(end_at_scheduler(&mut scheduler.connection, run.id)?);
+        }
+        let Some(end) = self.end else { return Ok(()) };
+        let path = self.saved.file("done");
+        let time = UNIX_EPOCH + Duration::from_nanos(end.time_ns);
+        std::fs::File::open(&path).and_then(|file| file.set_modified(time)).map_err(RerunError::file(path))
+    }
+
+    /// Does nothing if the job has left a complete file.
+    fn write_done_rows(&mut self) -> Result<(), RerunError> {
         if self.saved.command != "dcrun" {
             return self.save_done_tasks();
         }

@@ -7,6 +7,7 @@ use super::store::{self, Reruns, SavedJob};
 use crate::naming::{JobResolver, NamedJob, NamingError, Purpose};
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
+use crate::reuse::RunEnd;
 use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
 use dc_model::cluster::query::detail::{JobDetailFilter, NEVER_SATISFIED_REASON};
@@ -80,6 +81,15 @@ fn from_history(connection: &mut SchedulerConnection, id: u64) -> Result<Option<
     let Some(uuid) = crate::naming::uuid_of_history(&history) else { return Ok(None) };
     let status = u8::try_from(history.entry.status).unwrap_or(u8::MAX);
     Ok(Some(KnownJob { id, uuid, status: Some(status), is_listed: false }))
+}
+
+/// When a job has ended. If its scheduler does not say, every file counts as newer.
+pub(crate) fn end_at_scheduler(
+    connection: &mut SchedulerConnection,
+    id: u64,
+) -> Result<RunEnd, ClusterError> {
+    let history = connection.job_history(RunId::of_job(JobId(id)), false)?;
+    Ok(RunEnd::at_ms(history.map_or(0, |history| history.entry.ended_ms)))
 }
 
 /// The conditions for the start of a resumed job: its unmet ones, on the latest runs of the jobs that they name.

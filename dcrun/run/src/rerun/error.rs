@@ -34,12 +34,18 @@ pub enum RerunError {
         "new or moved rows ({rows}) would start from the restart files of other rows, such as {file}: move those files away, or put new rows at the end"
     )]
     ForeignRestartFiles { rows: usize, file: String },
+    #[error("{why}: dcrun --rerun {job} --all runs all again, and --force keeps what is done")]
+    Outdated { job: String, why: String },
+    #[error(
+        "{file} has changed, and a resume runs the old one: dcrun --rerun {job} takes the new one, and --force resumes"
+    )]
+    ChangedCopy { job: String, file: String },
     #[error("{option} cannot be changed by a rerun{of}: start a new job")]
     FixedOption { option: String, of: &'static str },
     #[error("job {job} depends on job {other}, which has failed: dcrun --rerun {other} runs both")]
     FailedDependency { job: String, other: u64 },
     #[error(
-        "job {job} read its standard input from a pipe: give that again, as in ... | dcrun --rerun {job}"
+        "job {job} read its standard input from a pipe: give that again, as in ... | dcrun --rerun {job}, or add --force"
     )]
     NeedsInput { job: String },
     #[error("cannot use {}: {source}", escaped(path))]

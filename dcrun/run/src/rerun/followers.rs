@@ -129,6 +129,7 @@ fn follow(
         is_follower: true,
         // What the follower has done was made from results that are computed again.
         all: leading.all,
+        force: leading.force,
         options: job.options.clone(),
         dependency: Some(dependency),
         detach: true,

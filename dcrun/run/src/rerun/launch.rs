@@ -3,12 +3,12 @@
 use super::done_rows::EndedJob;
 use super::earlier_job::{JobScheduler, enter_saved_job};
 use super::environment::{self, Variables};
-use super::recording::short_name;
 use super::store::{Reruns, SavedInput, SavedJob};
 use super::{ORDER_VARIABLE, RerunError, RerunOptions, RerunOrder};
 use crate::cli::DcrunArgs;
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
+use crate::reuse::{Change, OutputFile, SourceCheck};
 use clap::CommandFactory;
 use clap::parser::ValueSource;
 use nix::libc::{S_IFCHR, S_IFMT, S_IFSOCK};
@@ -37,6 +37,8 @@ pub(crate) fn rerun_job(
     }
     let mut order = RerunOrder {
         all: cli.all,
+        force: cli.force,
+        output: OutputFile::at_start(),
         has_exports: !cli.export.is_empty(),
         options: job.options.clone(),
         detach: cli.detach,
@@ -60,14 +62,11 @@ pub(crate) fn rerun_job(
     if let Some(scheduler) = &mut scheduler {
         order.dependency = Some(scheduler.renewed_dependencies(job, &reruns)?.to_string());
     }
-    if job.input == SavedInput::Pipe && !is_stdin_given() && cli.subtasks.is_none() {
+    if job.input == SavedInput::Pipe && !is_stdin_given() && cli.subtasks.is_none() && !cli.force {
         return Err(RerunError::NeedsInput { job: label });
     }
     if !job.has_rows {
-        order.say(&format!(
-            "rerun of job {label}: keeps nothing, and runs it from the beginning{}",
-            change_note(job)
-        ));
+        order.say(&format!("rerun of job {label}: keeps nothing, and runs it from the beginning"));
     }
     let inherited = job.options.inherited(&cli);
     if !inherited.is_empty() {
@@ -116,11 +115,12 @@ fn check_options(job: &SavedJob) -> Result<(), RerunError> {
     Ok(())
 }
 
-fn change_note(job: &SavedJob) -> String {
-    match job.programs.iter().find(|file| file.has_changed()) {
-        Some(file) => format!("; {} has changed", short_name(&file.path())),
-        None => String::new(),
-    }
+/// What makes the result of a job without rows outdated. Its own output may be among that, since its end is not known.
+fn change_of_whole_job(job: &SavedJob) -> Option<Change> {
+    let cwd = PathBuf::from(job.cwd.clone());
+    SourceCheck::changed_program(&job.programs)
+        .or_else(|| job.sources().first_differing(&cwd))
+        .map(Change::File)
 }
 
 /// Saves the rows that the job has done. Returns whether its command has to run.
@@ -149,10 +149,13 @@ pub(super) fn collect_done_work(
         }
     } else if ended.has_succeeded() {
         let label = job.label();
-        order.say(&format!(
-            "job {label} has succeeded{}: dcrun --rerun {label} --all runs it again",
-            change_note(job)
-        ));
+        if let Some(change) = change_of_whole_job(job).filter(|_| !order.force) {
+            return Err(RerunError::Outdated {
+                job: label,
+                why: format!("the job has succeeded, but {change}"),
+            });
+        }
+        order.say(&format!("job {label} has succeeded: dcrun --rerun {label} --all runs it again"));
         return Ok(false);
     }
     Ok(true)

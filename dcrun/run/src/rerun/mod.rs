@@ -2,30 +2,29 @@
 //!
 //! dcrun, dcbatch and sbatch save their command lines (`recording.rs`). A rerun collects what the earlier job has done
 //! (`done_rows.rs`), and executes the saved command again with a [`RerunOrder`] (`launch.rs`). That command reads today's
-//! files, and leaves out the rows that are done (`matching.rs`).
+//! files, and leaves out the rows that are done (`kept_rows.rs`).
 
 mod done_rows;
 mod earlier_job;
 mod environment;
 mod error;
 mod followers;
+mod kept_rows;
 mod launch;
-mod matching;
 mod order;
 mod recording;
 mod results;
-mod row_numbers;
 mod store;
 mod sweep;
 
 pub(crate) use done_rows::write_partial_tables;
-pub(crate) use earlier_job::renewed_waits;
+pub(crate) use earlier_job::{end_at_scheduler, renewed_waits};
 pub(crate) use environment::leave_enclosing_job;
 pub use error::RerunError;
 pub(crate) use launch::rerun_job;
 pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};
 pub use recording::{Recording, row_key};
-pub(crate) use recording::{changed_input_warnings, check_not_replaced, rerun_command};
-pub(crate) use results::SweepResults;
+pub(crate) use recording::{check_not_replaced, check_resume, rerun_command, save_renewed_sources};
+pub(crate) use results::{SweepResults, forget_done_rows};
 pub(crate) use store::Reruns;
 pub(crate) use sweep::record_dcrun_job;

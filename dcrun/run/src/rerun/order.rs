@@ -1,6 +1,7 @@
 //! What `dcrun --rerun` tells the saved command that it executes.
 
 use crate::cli::DcrunArgs;
+use crate::reuse::OutputFile;
 use dc_client::history::JobLogPath;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -31,7 +32,7 @@ pub struct RerunOptions {
 
 impl RerunOptions {
     /// The ids of dcrun's arguments that go with `--rerun`.
-    pub(super) const FOR_ALL_JOBS: &str = "rerun all export time mem mem_per_cpu cores ntasks queue account qos \
+    pub(super) const FOR_ALL_JOBS: &str = "rerun all force export time mem mem_per_cpu cores ntasks queue account qos \
         exclude notify detach sched local quiet verbose";
     pub(super) const FOR_DCRUN_JOBS: &str = "subtask_time subtasks keep_going partial json";
 
@@ -121,6 +122,10 @@ pub struct RerunOrder {
     /// Whether the job is rerun because one that it depends on is.
     pub is_follower: bool,
     pub(super) all: bool,
+    /// Whether rows are kept although their program, input or output has changed.
+    pub(super) force: bool,
+    /// The file on standard output, before the rerun's first message.
+    pub(super) output: Option<OutputFile>,
     /// The uuid of the job whose rows are kept, if that is not the earlier job.
     pub(super) rows_of: Option<String>,
     pub(super) has_exports: bool,
@@ -177,6 +182,7 @@ impl RerunOrder {
             cli.requeue = false;
         }
         cli.skip_if_done = false;
+        cli.force = false;
     }
 
     pub(super) fn say(&self, text: &str) {

@@ -1,19 +1,19 @@
 //! Saves the command of a new job. In a rerun it also chooses the rows that are kept, and says so.
 
-use super::matching::{RowFate, match_rows};
-use super::row_numbers::{is_number_in_code, is_number_in_script};
-use super::store::{self, SavedFile, SavedInput, SavedJob};
+use super::kept_rows::{KeptRows, RowFate, final_rows};
+use super::store::{self, SavedInput, SavedJob};
 use super::{RerunError, RerunOrder, environment, followers};
 use crate::prepare::kernel::program::find_wrapped_program;
+use crate::reuse::{Change, HashedFile, RunEnd, SourceCheck, Sources};
 use dc_client::SchedulerTarget;
 use dc_model::JobUuid;
 use dc_model::cluster::Waits;
 use dc_model::format::plural;
-use dc_model::job::{FileIdentity, JobRecord};
-use dc_spool::result::{Row, RowFile, RowFileWriter, RowState, StoredRow};
+use dc_model::job::{FileIdentity, JobRecord, MergeKind};
+use dc_spool::result::{Row, RowFile, RowFileWriter, RowState};
 use dc_starter::restart_files::numbered_restart_files;
 use dc_sys::files::escaped;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -40,8 +40,10 @@ pub struct Recording {
     /// The job that this one reruns, and the order for that.
     earlier: Option<(SavedJob, &'static RerunOrder)>,
     is_saved: bool,
-    /// Whether the job's own code, or the name of one of its files, has the number of a row.
-    uses_numbers: bool,
+    /// The encoded [`Sources`] of the job.
+    sources: Vec<u8>,
+    /// The files of `--bcast`.
+    sent: Vec<PathBuf>,
     /// The lock that keeps others from rerunning the earlier job too.
     _claim: Option<std::fs::File>,
 }
@@ -55,55 +57,39 @@ impl Recording {
         if days == 0 && order.is_none() {
             return Ok(None);
         }
-        let Some(mut job) = describe_own_command(command, uuid, waits, days.max(1)) else { return Ok(None) };
-        let Some(order) = order else {
-            return Ok(Some(Self { job, earlier: None, is_saved: false, uses_numbers: false, _claim: None }));
-        };
+        let Some(job) = describe_own_command(command, uuid, waits, days.max(1)) else { return Ok(None) };
+        let mut recording =
+            Self { job, earlier: None, is_saved: false, sources: Vec::new(), sent: Vec::new(), _claim: None };
+        let Some(order) = order else { return Ok(Some(recording)) };
         let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
-        let claim = earlier.claim_rerun()?;
-        job.environment = environment::save(&job.directory)?;
-        job.options = order.options.clone();
-        job.replaces = Some(order.of.clone());
-        Ok(Some(Self {
-            job,
-            earlier: Some((earlier, order)),
-            is_saved: false,
-            uses_numbers: false,
-            _claim: Some(claim),
-        }))
+        recording._claim = Some(earlier.claim_rerun()?);
+        recording.job.environment = environment::save(&recording.job.directory)?;
+        recording.job.options = order.options.clone();
+        recording.job.replaces = Some(order.of.clone());
+        recording.earlier = Some((earlier, order));
+        Ok(Some(recording))
     }
 
     /// Adds a file whose change makes the job's results outdated.
     pub fn add_program(&mut self, file: &FileIdentity) {
-        let file = SavedFile::from(file);
+        let file = HashedFile::from(file);
         if !self.job.programs.contains(&file) {
             self.job.programs.push(file);
         }
     }
 
-    /// Adds a script, or a word of a command line, that may use the number of its row.
-    pub fn add_code(&mut self, code: &[u8]) {
-        if self.is_rerun() && is_number_in_code(code) {
-            self.uses_numbers = true;
-        }
-    }
-
-    /// Notes that each row has a file that is named by its number.
-    pub fn add_numbered_files(&mut self) {
-        self.uses_numbers = true;
+    /// Adds the sources that the job's record has. `sent` are the files of `--bcast`.
+    pub fn add_sources(&mut self, record: &JobRecord, sent: &[PathBuf]) {
+        self.sources.clone_from(&record.options.sources);
+        self.sent = sent.to_vec();
     }
 
     /// Refuses a rerun in which a row would start from the restart files that another row has left under its number.
     /// `rows` is as for [`Self::add_rows`], which comes after this.
-    pub fn check_restart_files(
-        &mut self,
-        record: &JobRecord,
-        rows: &[(u32, u128)],
-    ) -> Result<(), RerunError> {
+    pub fn check_restart_files(&self, record: &JobRecord, rows: &[(u32, u128)]) -> Result<(), RerunError> {
         let Some((earlier, _)) = &self.earlier else { return Ok(()) };
         let Some(options) = &record.options.node.restart_files else { return Ok(()) };
         let Some(files) = numbered_restart_files(options, &record.cwd) else { return Ok(()) };
-        self.uses_numbers = true;
         if !earlier.has_rows {
             return Ok(());
         }
@@ -181,9 +167,14 @@ impl Recording {
         self.job.has_rows = true;
     }
 
-    /// Saves the job's rows, each a number and a key, after its programs were added. Returns for each row whether it is
-    /// kept from the earlier job. `noun` is the user's word for a row.
-    pub fn add_rows(&mut self, rows: &[(u32, u128)], noun: &str) -> Result<Vec<bool>, RerunError> {
+    /// Saves the job's rows, after its programs and sources were added. `rows` has a number and a key for each subtask with
+    /// cells. Returns for each row whether it is kept from the earlier job. `noun` is the user's word for a row.
+    pub fn add_rows(
+        &mut self,
+        record: &mut JobRecord,
+        rows: &[(u32, u128)],
+        noun: &str,
+    ) -> Result<Vec<bool>, RerunError> {
         let Some((earlier, order)) = &self.earlier else {
             self.job.has_rows = self.write_new_rows(rows).is_ok();
             return Ok(vec![false; rows.len()]);
@@ -196,25 +187,47 @@ impl Recording {
         let earlier = base.as_ref().unwrap_or(earlier);
         let label = earlier.label();
         let count = |count: usize| format!("{count} {noun}{}", plural(count as u64, "", "s"));
-        if order.all || !earlier.has_rows {
-            self.job.repeats_current_rows =
-                earlier.has_rows && !order.is_follower && self.describe_change(earlier, order).is_none();
+        let change = self.describe_change(earlier, order);
+        let end = RunEnd::of_file(&earlier.file("done"), false);
+        let stdin = &record.options.streams.original_stdin;
+        let mut check = SourceCheck::new(record, earlier.sources(), end, &self.job.programs, stdin);
+        let keeps_nothing = order.all || !earlier.has_rows;
+        let mut files = None;
+        if !keeps_nothing {
+            files = Some([RowFile::open(&earlier.file("rows"))?, RowFile::open(&earlier.file("done"))?]);
+        }
+        let earlier_rows = files.as_ref().map(final_rows).unwrap_or_default();
+        let mut kept = KeptRows::pair(&earlier_rows, rows);
+        let refusal = |why: String| RerunError::Outdated { job: label.clone(), why };
+        if !order.force {
+            kept.drop_changed(record, rows, &mut check, &self.sent);
+            if kept.running(rows).any(|number| check.lacks_pipe(number)) {
+                return Err(RerunError::NeedsInput { job: label });
+            }
+        }
+        if !order.force && kept.count() > 0 {
+            let merges = &record.options.merges;
+            let marks_older_rows =
+                !merges.is_empty() && merges.iter().all(|merge| merge.kind == MergeKind::Table);
+            if let Some(change) = change.as_ref().filter(|_| !marks_older_rows) {
+                return Err(refusal(change.clone()));
+            }
+            if let Some(change) = check.lost_stdout(order.output, false) {
+                return Err(refusal(change.to_string()));
+            }
+        }
+        let sources = check.renewed_pipe(Sources::of_job(record));
+        sources.store_in(record);
+        self.sources.clone_from(&record.options.sources);
+        if keeps_nothing {
+            self.job.repeats_current_rows = earlier.has_rows && !order.is_follower && change.is_none();
             self.write_new_rows(rows)?;
             order.say(&format!("rerun of job {label}: keeps nothing, and runs {}", count(rows.len())));
             return Ok(vec![false; rows.len()]);
         }
-        let files = [RowFile::open(&earlier.file("rows"))?, RowFile::open(&earlier.file("done"))?];
-        let earlier_rows = final_rows(&files);
-        let mut fates = fates_of_rows(&earlier_rows, rows, false);
-        let unchanged = count_kept(&fates);
-        if self.uses_numbers || self.job.programs.iter().any(|file| is_number_in_script(&file.path())) {
-            fates = fates_of_rows(&earlier_rows, rows, true);
-        }
-        let moved = unchanged.saturating_sub(count_kept(&fates));
-        let change = self.describe_change(earlier, order);
         let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
         let mut outdated = 0;
-        for (&(number, key), fate) in rows.iter().zip(&fates) {
+        for (&(number, key), fate) in rows.iter().zip(&kept.fates) {
             let RowFate::Kept(position) = *fate else {
                 writer.push(Row { key, number, state: RowState::ToRun })?;
                 continue;
@@ -225,54 +238,18 @@ impl Recording {
             writer.push_copy(Row { key, number, state }, file, stored)?;
         }
         writer.commit(true)?;
-        let again = fates.iter().filter(|fate| **fate == RowFate::Again).count();
-        let new = fates.iter().filter(|fate| **fate == RowFate::New).count();
-        let kept = count(count_kept(&fates));
-        order.say(&match again + new {
-            0 => format!(
-                "rerun of job {label}: keeps {kept}; none has failed or is new, and --all would run all again"
-            ),
-            runs => {
-                format!("rerun of job {label}: keeps {kept}, and runs {runs} ({again} not done, {new} new)")
-            }
-        });
-        let good = earlier_rows.iter().filter(|(_, _, stored)| stored.row.state != RowState::ToRun).count();
-        let dropped = good - count_kept(&fates) - moved;
-        if dropped > 0 {
-            order.say(&format!("it drops the results of {} that it no longer has", count(dropped)));
-        }
-        if moved > 0 {
-            order.say(&format!(
-                "the job uses the numbers of its {noun}s, so those that have moved count as new ({moved})"
-            ));
-        } else if takes_number_of_kept_row(&earlier_rows, rows, &fates) {
-            order.say(&format!(
-                "kept {noun}s have moved: if the program names files by their numbers, give --all"
-            ));
+        order.say(&format!("rerun of job {label}: keeps {}{}", count(kept.count()), kept.describe_running()));
+        kept.first_change.iter().for_each(|change| order.say(&change.to_string()));
+        if kept.dropped > 0 {
+            order.say(&format!("it drops the results of {} that it no longer has", count(kept.dropped)));
         }
         if outdated > 0 {
-            let what = change.unwrap_or_else(|| "the program".to_owned());
+            let what = change.unwrap_or_else(|| "the program has changed".to_owned());
             crate::messages::print_message(&format!(
-                "{what} has changed since {outdated} of the kept {noun}s ran: dcrun --rerun {label} --all runs all again"
+                "{what}, and {outdated} of the kept {noun}s ran before that: dcrun --rerun {label} --all runs all again"
             ));
         }
-        if outdated < count_kept(&fates) {
-            self.mention_written_file(earlier.programs.iter().map(SavedFile::path));
-        }
-        Ok(fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
-    }
-
-    /// Names the first of these files of kept rows that is newer than the earlier job.
-    pub(super) fn mention_written_file(&self, mut paths: impl Iterator<Item = PathBuf>) {
-        if let Some((earlier, _)) = &self.earlier
-            && let Some(path) = paths.find(|path| earlier.is_older_than(path))
-        {
-            crate::messages::print_message(&format!(
-                "{} was written since job {} was submitted; if the kept results depend on that, give --all",
-                short_name(&path),
-                earlier.label()
-            ));
-        }
+        Ok(kept.fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
     }
 
     fn write_new_rows(&self, rows: &[(u32, u128)]) -> Result<(), RerunError> {
@@ -286,17 +263,15 @@ impl Recording {
         Ok(writer.commit(false)?)
     }
 
-    /// Names what makes the earlier job's results outdated, if anything does.
+    /// Says what makes all results of the earlier job outdated, if anything does.
     fn describe_change(&self, earlier: &SavedJob, order: &RerunOrder) -> Option<String> {
-        if let Some(file) = earlier.programs.iter().find(|file| file.has_changed()) {
-            return Some(short_name(&file.path()));
-        }
         // The first program may be found elsewhere today.
-        if let Some(file) = self.job.programs.first().filter(|file| !earlier.programs.contains(file)) {
-            return Some(short_name(&file.path()));
+        let other = self.job.programs.first().filter(|file| !earlier.programs.contains(file));
+        if let Some(path) = SourceCheck::changed_program(&earlier.programs).or(other.map(HashedFile::path)) {
+            return Some(Change::File(path).to_string());
         }
         if order.has_exports && earlier.environment != self.job.environment {
-            return Some("the environment".to_owned());
+            return Some("the environment has changed".to_owned());
         }
         None
     }
@@ -312,6 +287,9 @@ impl Recording {
         }
         self.is_saved = true;
         self.job.environment = environment::save(&self.job.directory).ok()?;
+        if self.job.has_rows || Sources::parse(&self.sources).has_files() {
+            store::write_private(&self.job.file("sources"), &self.sources).ok()?;
+        }
         self.job.append().ok()?;
         if let Some((earlier, order)) = &self.earlier
             && !order.is_follower
@@ -377,59 +355,6 @@ fn job_before_mistake(rerun: &SavedJob, today: &[(u32, u128)]) -> Option<SavedJo
     store::find(replaced).filter(|job| job.file("done").exists())
 }
 
-/// A row of an ended job: its key, and its entry in the file that has its final state.
-type FinalRow<'a> = (u128, &'a RowFile, &'a StoredRow);
-
-/// Pairs today's rows with the earlier ones. With `uses_numbers`, only rows that have not moved are equal.
-fn fates_of_rows(earlier: &[FinalRow<'_>], today: &[(u32, u128)], uses_numbers: bool) -> Vec<RowFate> {
-    let compared_key = |number: u32, key: u128| {
-        if uses_numbers { row_key([&number.to_le_bytes()[..], &key.to_le_bytes()]) } else { key }
-    };
-    let mut states = Vec::new();
-    for (key, _, stored) in earlier {
-        states.push((compared_key(stored.row.number, *key), stored.row.state != RowState::ToRun));
-    }
-    let keys = Vec::from_iter(today.iter().map(|&(number, key)| compared_key(number, key)));
-    match_rows(&states, &keys)
-}
-
-fn count_kept(fates: &[RowFate]) -> usize {
-    fates.iter().filter(|fate| matches!(fate, RowFate::Kept(_))).count()
-}
-
-/// Whether a row runs under the number that a kept row had.
-fn takes_number_of_kept_row(earlier: &[FinalRow<'_>], today: &[(u32, u128)], fates: &[RowFate]) -> bool {
-    let mut kept = HashSet::new();
-    let mut running = HashSet::new();
-    for (&(number, _), fate) in today.iter().zip(fates) {
-        if let RowFate::Kept(position) = *fate {
-            let (_, _, stored) = earlier[position];
-            kept.insert(stored.row.number);
-        } else {
-            running.insert(number);
-        }
-    }
-    !kept.is_disjoint(&running)
-}
-
-fn final_rows([at_start, done]: &[RowFile; 2]) -> Vec<FinalRow<'_>> {
-    let by_number: HashMap<u32, _> = done.rows().iter().map(|stored| (stored.row.number, stored)).collect();
-    let mut rows = Vec::new();
-    for stored in at_start.rows() {
-        rows.push(match by_number.get(&stored.row.number) {
-            Some(&later) if stored.row.state == RowState::ToRun => (stored.row.key, done, later),
-            _ => (stored.row.key, at_start, stored),
-        });
-    }
-    rows
-}
-
-/// A path without the working directory.
-pub(super) fn short_name(path: &Path) -> String {
-    let cwd = std::env::current_dir().unwrap_or_default();
-    escaped(path.strip_prefix(cwd).unwrap_or(path)).to_string()
-}
-
 /// The command that reruns a job, if its own is saved.
 pub(crate) fn rerun_command(uuid: &str) -> Option<String> {
     Some(format!("dcrun --rerun {}", store::find(uuid)?.label()))
@@ -447,16 +372,22 @@ pub(crate) fn check_not_replaced(uuid: JobUuid) -> Result<(), RerunError> {
     Ok(())
 }
 
-/// Warns of the changes to its script or table that a resumed job does not see.
-pub(crate) fn changed_input_warnings(uuid: JobUuid) -> Vec<String> {
-    let Some(job) = store::find(&uuid.to_string()) else { return Vec::new() };
-    let mut warnings = Vec::new();
-    for file in job.copied.iter().filter(|file| file.has_changed()) {
-        warnings.push(format!(
-            "{} has changed, and a resume runs the old one: dcrun --rerun {} takes the new one",
-            short_name(&file.path()),
-            job.label()
-        ));
+/// Refuses to resume a job that was rerun, or, with `compares_copies`, whose script or table was edited: it has the old one.
+pub(crate) fn check_resume(uuid: JobUuid, compares_copies: bool) -> Result<(), RerunError> {
+    check_not_replaced(uuid)?;
+    if compares_copies
+        && let Some(job) = store::find(&uuid.to_string())
+        && let Some(path) = SourceCheck::changed_program(&job.copied)
+    {
+        return Err(RerunError::ChangedCopy { job: job.label(), file: escaped(&path).to_string() });
     }
-    warnings
+    Ok(())
+}
+
+/// Lets a rerun of a resumed job compare with the sources of its latest run.
+pub(crate) fn save_renewed_sources(record: &JobRecord) {
+    if let Some(job) = store::find(&record.uuid.to_string()).filter(|job| job.has_rows) {
+        // Like the rest of the store, this must not keep a job from running.
+        let _ = store::write_private(&job.file("sources"), &record.options.sources);
+    }
 }

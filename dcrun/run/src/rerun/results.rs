@@ -109,6 +109,15 @@ impl SweepResults {
     }
 }
 
+/// Removes the saved rows of a job whose resume computes some of them again.
+pub(crate) fn forget_done_rows(record: &JobRecord) {
+    if !record.options.rows_file.is_empty() {
+        let _ = std::fs::remove_file(
+            Path::new(OsStr::from_bytes(&record.options.rows_file)).with_extension("done"),
+        );
+    }
+}
+
 pub(super) fn is_done(state: &DurableSubtaskState) -> bool {
     matches!(state.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed)
 }

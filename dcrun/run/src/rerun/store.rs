@@ -2,44 +2,18 @@
 
 use super::{RerunError, RerunOptions};
 use crate::history::now_unix_ms;
+use crate::reuse::{HashedFile, Sources};
 use dc_client::history::{JobLogPath, state_directory};
 use dc_model::JobUuid;
-use dc_model::job::FileIdentity;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 const JOBS_FILE: &str = "jobs";
 const DEFAULT_DAYS: u16 = 30;
 const DAY_MS: u64 = 86_400_000;
-
-/// A file that a job was made from.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct SavedFile {
-    path: JobLogPath,
-    hash: String,
-}
-
-impl From<&FileIdentity> for SavedFile {
-    fn from(file: &FileIdentity) -> Self {
-        let path: PathBuf = file.path.components().collect();
-        Self { path: path.as_path().into(), hash: format!("{:x}", file.hash.0) }
-    }
-}
-
-impl SavedFile {
-    pub fn path(&self) -> PathBuf {
-        self.path.clone().into()
-    }
-
-    pub fn has_changed(&self) -> bool {
-        let path = self.path();
-        path.is_file() && matches!(dc_sys::hash::identify_file(&path), Ok(file) if Self::from(&file) != *self)
-    }
-}
 
 /// Where a command got its standard input.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -80,9 +54,9 @@ pub(super) struct SavedJob {
     /// Whether the job is a sweep or an array.
     pub has_rows: bool,
     /// The programs and scripts that results depend on.
-    pub programs: Vec<SavedFile>,
+    pub programs: Vec<HashedFile>,
     /// The table or script, of which the job has its own copy.
-    pub copied: Vec<SavedFile>,
+    pub copied: Vec<HashedFile>,
     /// The directory that holds this line.
     #[serde(skip)]
     pub directory: PathBuf,
@@ -101,11 +75,8 @@ impl SavedJob {
         }
     }
 
-    /// Whether a file was written after the job's submission.
-    pub fn is_older_than(&self, path: &Path) -> bool {
-        let written = path.metadata().and_then(|metadata| metadata.modified());
-        path.is_file()
-            && matches!(written, Ok(time) if time > UNIX_EPOCH + Duration::from_millis(self.unix_ms + 1))
+    pub fn sources(&self) -> Sources {
+        Sources::parse(&fs::read(self.file("sources")).unwrap_or_default())
     }
 
     pub fn file(&self, extension: &str) -> PathBuf {

@@ -1,32 +1,32 @@
 //! Saves a job of dcrun for a rerun. The kept rows of a sweep become subtasks without cells, which never run.
 
-use super::recording::short_name;
 use super::store::SavedInput;
 use super::{Recording, RerunError, row_key};
 use crate::prepare::ProcessEnv;
-use crate::request::{NewJobRequest, SubtaskSource};
+use crate::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_model::args::SubtaskArgEntry;
-use dc_model::job::{
-    FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, OutputTarget, StdinOption,
-};
+use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, StdinOption};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
 
 /// The arguments of this many rows are searched for programs.
 const SEARCHED_ROWS_MAX: usize = 20;
 
-/// `list` is the file with the job's rows.
+/// Also notes in the record of any new job what a resume compares. `list` is the file with the job's rows.
 pub(crate) fn record_dcrun_job(
     job: &NewJobRequest,
     record: &mut JobRecord,
     list: Option<&FileIdentity>,
     at: &ProcessEnv,
 ) -> Result<Option<Recording>, RerunError> {
+    let sent = Vec::from_iter(job.nodes.bcast.iter().map(|file| at.cwd.join(file)));
+    crate::reuse::note_sources(record, &sent, job.nodes.dependencies != Default::default());
+    record.options.has_tiles =
+        matches!(job.work, SubtaskSource::Domain { split: DomainSplit::Tiles { .. }, .. });
     let list_file = match &job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => Some(file),
         _ => None,
@@ -45,6 +45,8 @@ pub(crate) fn record_dcrun_job(
     };
     recording.add_program(&record.kernel);
     record.programs.iter().for_each(|file| recording.add_program(file));
+    record.domain.iter().for_each(|domain| recording.add_program(&domain.file));
+    recording.add_sources(record, &sent);
     list.iter().for_each(|file| recording.add_copied_file(file));
     let reads_stdin =
         !is_sweep || matches!(record.options.streams.stdin, StdinOption::Own(_) | StdinOption::OwnForAll);
@@ -84,21 +86,14 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
             recording.add_programs_in(pair[1], &record.cwd);
         }
     }
-    if recording.is_rerun() {
-        record.argv.iter().for_each(|word| recording.add_code(word));
-        record.subtasks.iter().flat_map(arguments).for_each(|word| recording.add_code(word));
-    }
     let patterns =
         Vec::from_iter(record.options.streams.file_patterns().filter(|pattern| !pattern.is_per_job()));
-    if patterns.iter().any(FilePattern::is_per_subtask) {
-        recording.add_numbered_files();
-    }
     let mut rows = Vec::new();
     for (number, subtask) in (0..).zip(record.subtasks.iter()).filter(|(_, subtask)| subtask.cells > 0) {
         rows.push((number, key_of(subtask)));
     }
     recording.check_restart_files(record, &rows)?;
-    let are_kept = recording.add_rows(&rows, "row")?;
+    let are_kept = recording.add_rows(record, &rows, "row")?;
     record.options.rows_file = recording.rows_file().unwrap_or_default().into_os_string().into_vec();
     let running = rows.iter().zip(&are_kept).filter(|(_, is_kept)| !**is_kept);
     mention_overruled_options(
@@ -108,12 +103,6 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
     if !are_kept.contains(&true) {
         return Ok(());
     }
-    let kept = rows.iter().zip(&are_kept).filter(|(_, is_kept)| **is_kept);
-    check_files_of_kept_rows(
-        recording,
-        record,
-        &Vec::from_iter(kept.map(|((number, _), _)| SubtaskId(*number))),
-    );
     let mut are_kept = are_kept.into_iter();
     let subtasks = record.subtasks.iter().map(|subtask| {
         let is_kept = subtask.cells > 0 && are_kept.next() == Some(true);
@@ -126,43 +115,6 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
         record.options.node.open_mode = Some(OutputOpenMode::Append);
     }
     Ok(())
-}
-
-/// Warns if the input of a kept row has changed, or its output is gone.
-fn check_files_of_kept_rows(recording: &Recording, record: &JobRecord, kept: &[SubtaskId]) {
-    let streams = &record.options.streams;
-    if let StdinOption::File(pattern) = &streams.stdin {
-        recording.mention_written_file(files_of_rows(record, pattern, kept).into_iter());
-    } else if let OriginalStdin::File { path, .. } = &streams.original_stdin {
-        recording.mention_written_file(std::iter::once(path.clone()));
-    }
-    if let Some(OutputTarget::File(pattern)) = &streams.stdout
-        && let Some(path) = files_of_rows(record, pattern, kept).into_iter().find(|path| !path.exists())
-    {
-        // The file may have been moved on purpose, or lie on a node's own disk.
-        crate::messages::print_message(&format!(
-            "{}, the output of a kept row, is missing here: --all runs all rows again",
-            short_name(&path)
-        ));
-    }
-}
-
-/// The files that a pattern names for these rows. There are none if it needs more than their values.
-fn files_of_rows(record: &JobRecord, text: &[u8], rows: &[SubtaskId]) -> Vec<PathBuf> {
-    let mut paths = Vec::new();
-    let Ok(pattern) = FilePattern::parse(text) else { return paths };
-    if text.windows(2).any(|pair| pair[0] == b'%' && pair[1] != b'{') {
-        return paths;
-    }
-    for id in rows {
-        let Some(subtask) = record.subtasks.get(*id) else { continue };
-        let values = PatternValues { row: subtask.args.clone(), ..PatternValues::default() };
-        if let Ok(name) = pattern.expand(&values, Rank(0), *id) {
-            paths.push(record.cwd.join(OsString::from_vec(name)));
-        }
-    }
-    paths.dedup();
-    paths
 }
 
 /// Says so if the table overrules the `--mem` or `-c` of a rerun for a row that runs.

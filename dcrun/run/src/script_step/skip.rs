@@ -7,22 +7,21 @@ use super::slurm_record::SlurmJobRecord;
 use super::tmpdir::{contains, without_tmpdir_name};
 use super::{file_fingerprint, hash_variables, input_fingerprints, log_of_run};
 use crate::messages;
+use crate::prepare::step::StdoutKind;
 use crate::prepare::{ProcessEnv, find_kernel};
 use crate::request::{NewJobRequest, RunOptions, Verbosity};
+use crate::reuse::{OutputFile, names_in_word, output_name_matches, peek_piped_input};
 use crate::signals::has_received;
 use dc_client::ClusterError;
 use dc_model::cluster::script_run::DoneStep;
-use dc_model::job::StdinOption;
+use dc_model::job::{OutputTarget, StdinOption};
 use dc_model::node::tmpdir::TMPDIR_VARIABLES;
 use dc_sys::hash::hash64;
-use nix::fcntl::{SpliceFFlags, tee};
-use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal;
-use std::ffi::OsString;
-use std::io::{self, Read};
-use std::os::fd::AsFd;
+use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use thiserror::Error;
@@ -57,16 +56,22 @@ struct StepDetails {
     has_left_temporary_files: bool,
     /// A hash of the program's file; 0 if it is unknown.
     program: u64,
+    /// A bit for each of the files that the arguments name, set if the step has left it as it was.
+    read_files: u128,
+    /// A hash of those files.
+    read_files_hash: u64,
+    /// The [`output_size`] at the step's end.
+    output_size: u64,
 }
 
 impl StepDetails {
     fn to_line(&self) -> String {
-        let Self { call, inputs, tmpdir, has_left_temporary_files, program } = self;
+        let Self { call, inputs, tmpdir, has_left_temporary_files, program, .. } = self;
         let settings = format_settings(&call.settings);
         let of_first = format_settings(&call.settings_of_first);
         format!(
-            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first}",
-            call.position
+            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {}",
+            call.position, self.read_files, self.read_files_hash, self.output_size
         )
     }
 
@@ -80,14 +85,26 @@ impl StepDetails {
         let settings = parse_settings(words.next().unwrap_or_default());
         let settings_of_first = parse_settings(words.next().unwrap_or_default());
         let call = CallIdentity { position, settings, settings_of_first };
-        Some(Self { call, inputs, tmpdir, has_left_temporary_files, program })
+        let read_files = words.next().unwrap_or("0").parse().ok()?;
+        let read_files_hash = words.next().unwrap_or("0").parse().ok()?;
+        let output_size = words.next().unwrap_or("0").parse().ok()?;
+        Some(Self {
+            call,
+            inputs,
+            tmpdir,
+            has_left_temporary_files,
+            program,
+            read_files,
+            read_files_hash,
+            output_size,
+        })
     }
 }
 
 pub(crate) enum SkipDecision {
     Skip,
     /// The step runs, and later runs skip it if it succeeds.
-    RunAndRecord(SkippableStep),
+    RunAndRecord(Box<SkippableStep>),
     /// There is no script that could run again.
     Run,
 }
@@ -101,6 +118,10 @@ pub(crate) struct SkippableStep {
     inputs: u64,
     tmpdir: u64,
     program: u64,
+    /// The files that the arguments may name, each with its fingerprint at the step's start.
+    named_files: Vec<(PathBuf, Option<String>)>,
+    /// The pattern of `-o`, with its directory.
+    output: Option<PathBuf>,
     temporary_file_count: usize,
     began: Instant,
     /// When dcrun's own `--signal` is due at the earliest.
@@ -131,7 +152,8 @@ pub(crate) fn decide(
     };
     let reads_stdin = job
         .is_none_or(|job| !matches!(job.options.streams.stdin, StdinOption::Nowhere | StdinOption::File(_)));
-    let Some(piped) = (if reads_stdin { peek_piped_input() } else { Some(Vec::new()) }) else {
+    let Some(piped) = (if reads_stdin { peek_piped_input(PIPE_WRITER_TIMEOUT_MS) } else { Some(Vec::new()) })
+    else {
         messages::print_message(
             "--skip-if-done has no effect: its standard input is a long or slow pipe; use a file",
         );
@@ -157,7 +179,12 @@ pub(crate) fn decide(
         None => 0,
     };
     let warning = run_options.time_limit.zip(run_options.warning);
-    let step = SkippableStep {
+    let cwd = at.cwd.join(job.and_then(|job| job.chdir.clone()).unwrap_or_default());
+    let output = match job.and_then(|job| job.options.streams.stdout.as_ref()) {
+        Some(OutputTarget::File(pattern)) => Some(cwd.join(OsStr::from_bytes(pattern))),
+        _ => None,
+    };
+    let step = Box::new(SkippableStep {
         store,
         calls_log,
         command,
@@ -165,11 +192,13 @@ pub(crate) fn decide(
         inputs,
         tmpdir: identify_used_tmpdir(at).unwrap_or(0),
         program: job.and_then(|job| hash_program(job, at)).unwrap_or(0),
+        named_files: named_files(kernel, &cwd),
+        output,
         temporary_file_count: count_temporary_files(at),
         began: Instant::now(),
         warning_after: warning
             .map(|(limit, warning)| limit.saturating_sub(Duration::from_millis(warning.before_ms))),
-    };
+    });
     let finished: Vec<StepDetails> = lines.iter().filter_map(|line| StepDetails::parse(line)).collect();
     let identities: Vec<&CallIdentity> = finished.iter().map(|done| &done.call).collect();
     let Some(index) = calls.find_same(step.call, &identities) else {
@@ -180,31 +209,43 @@ pub(crate) fn decide(
         messages::print_message(&format!("this step had succeeded, and runs again: {why}"));
         return Ok(SkipDecision::RunAndRecord(step));
     }
-    let skipped = "this step is skipped: it has succeeded in an earlier run of the script";
-    // Another node may have another build of the program, so a difference is no reason to repeat the step.
-    if done.program != step.program && done.program != 0 && step.program != 0 {
-        messages::print_message(&format!(
-            "{skipped}; its program has changed since, and a new job would run it"
-        ));
-    } else if done.has_left_temporary_files {
-        messages::print_message(&format!("{skipped}; the files that it left in TMPDIR are gone"));
-    } else if is_output_collected() {
-        messages::print_message(&format!("{skipped}; its standard output is not written again"));
-    } else if run_options.verbosity > Verbosity::Quiet {
-        messages::print_message(skipped);
+    if run_options.verbosity > Verbosity::Quiet {
+        messages::print_message("this step is skipped: it has succeeded in an earlier run of the script");
     }
     Ok(SkipDecision::Skip)
 }
 
 impl SkippableStep {
     fn reason_to_repeat(&self, done: &StepDetails) -> Option<&'static str> {
+        let differs = |earlier: u64, present: u64| earlier != present && earlier != 0 && present != 0;
+        let read_files_hash = self.hash_files(done.read_files).unwrap_or(0);
+        let output_size = self.output.as_deref().map_or(0, output_size);
         if done.tmpdir != self.tmpdir {
             Some("it worked in the TMPDIR of an earlier run")
-        } else if done.inputs != self.inputs && done.inputs != 0 && self.inputs != 0 {
+        } else if done.has_left_temporary_files {
+            Some("the files that it left in TMPDIR are gone")
+        } else if differs(done.program, self.program) {
+            Some("its program has changed")
+        } else if differs(done.inputs, self.inputs) || differs(done.read_files_hash, read_files_hash) {
             Some("its input has changed")
+        } else if output_size < done.output_size {
+            Some("its file of -o has lost output")
+        } else if self.output.is_none() && is_output_collected() {
+            Some("its output goes into a pipe or a file of >; with -o or >> it would be skipped")
         } else {
             None
         }
+    }
+
+    /// A hash of the named files whose bits are set. `None` if one is gone, as when a later step has consumed it.
+    fn hash_files(&self, bits: u128) -> Option<u64> {
+        let mut text = String::new();
+        for (bit, (_, fingerprint)) in self.named_files.iter().enumerate() {
+            if bits >> bit & 1 == 1 {
+                text.push_str(fingerprint.as_ref()?);
+            }
+        }
+        Some(hash64(text.as_bytes()))
     }
 
     /// Records the step's success, or says why a later run will repeat it.
@@ -230,6 +271,12 @@ impl SkippableStep {
     }
 
     fn record(&self, at: &ProcessEnv) -> Result<(), SkipError> {
+        let mut read_files = 0;
+        for (bit, (path, at_start)) in self.named_files.iter().enumerate() {
+            if at_start.is_some() && file_fingerprint(path) == *at_start {
+                read_files |= 1 << bit;
+            }
+        }
         let details = StepDetails {
             // Calls that run side by side may have started since this one.
             call: CommandCalls::read(&self.calls_log, self.command)?.identity(self.call),
@@ -237,6 +284,9 @@ impl SkippableStep {
             tmpdir: self.tmpdir,
             has_left_temporary_files: count_temporary_files(at) > self.temporary_file_count,
             program: self.program,
+            read_files,
+            read_files_hash: self.hash_files(read_files).unwrap_or(0),
+            output_size: self.output.as_deref().map_or(0, output_size),
         };
         let step = DoneStep { command: self.command, details: details.to_line() };
         match &self.store {
@@ -253,7 +303,7 @@ fn hash_program(job: &NewJobRequest, at: &ProcessEnv) -> Option<u64> {
 }
 
 /// The names that a word has as `$NAME` or `${NAME}`.
-pub(crate) fn variable_names_in(word: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn variable_names_in(word: &[u8]) -> impl Iterator<Item = &[u8]> {
     word.split(|byte| *byte == b'$').skip(1).filter_map(|after_dollar| {
         let text = after_dollar.strip_prefix(b"{").unwrap_or(after_dollar);
         text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next()
@@ -288,30 +338,38 @@ fn output_options() -> Vec<OsString> {
     options
 }
 
-/// The bytes of a pipe or here-document on standard input, which stay in it. `None` if its writer has not finished.
-fn peek_piped_input() -> Option<Vec<u8>> {
-    let stdin = io::stdin();
-    let mut bytes = Vec::new();
-    if !std::fs::metadata("/dev/stdin").is_ok_and(|found| found.file_type().is_fifo()) {
-        return Some(bytes);
+fn named_files(kernel: &[OsString], cwd: &Path) -> Vec<(PathBuf, Option<String>)> {
+    let names = kernel.iter().skip(1).flat_map(|word| names_in_word(word.as_bytes()));
+    let mut files = Vec::new();
+    for name in names.take(u128::BITS as usize) {
+        let path = cwd.join(name);
+        let fingerprint = file_fingerprint(&path);
+        files.push((path, fingerprint));
     }
-    // poll(2) reports a hangup whatever events are requested.
-    let mut hangup = [PollFd::new(stdin.as_fd(), PollFlags::empty())];
-    if poll(&mut hangup, PIPE_WRITER_TIMEOUT_MS) != Ok(1) {
-        return None;
-    }
-    let (mut reader, writer) = io::pipe().ok()?;
-    tee(&stdin, &writer, i32::MAX as usize, SpliceFFlags::SPLICE_F_NONBLOCK).ok()?;
-    drop(writer);
-    reader.read_to_end(&mut bytes).ok()?;
-    Some(bytes)
+    files
 }
 
-/// Whether standard output is a pipe or a file that the shell has just emptied, and not the script's own.
+/// The number of the files of a pattern plus their bytes, which shrinks if one is removed or emptied.
+fn output_size(pattern: &Path) -> u64 {
+    let Some((directory, name)) = pattern.parent().zip(pattern.file_name()) else { return 0 };
+    let mut size = 0;
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        if output_name_matches(name.as_bytes(), Path::new(&entry.file_name()))
+            && let Ok(file) = entry.metadata()
+            && file.is_file()
+        {
+            size += 1 + file.len();
+        }
+    }
+    size
+}
+
+/// Whether standard output is a pipe or a file that the shell has emptied, and not the script's log.
 fn is_output_collected() -> bool {
-    let Ok(output) = std::fs::metadata("/dev/stdout") else { return false };
-    let is_stderr = std::fs::metadata("/dev/stderr").is_ok_and(|errors| errors.ino() == output.ino());
-    output.file_type().is_fifo() && !is_stderr || output.is_file() && output.len() == 0
+    match OutputFile::at_start() {
+        Some(file) => !file.is_appended,
+        None => StdoutKind::of_this_process() == StdoutKind::Data,
+    }
 }
 
 fn settings(at: &ProcessEnv) -> Settings {

@@ -184,11 +184,8 @@ fn resume_handles_piped_and_file_stdin() {
     let done = test_dir.dcrun("--resume job").run_with_stdin(b"new\n").assert_status(0);
     assert_eq!(done.stdout_text(), "new\n");
     begun();
-    let done = test_dir
-        .dcrun("--resume job")
-        .run()
-        .assert_status(0)
-        .assert_stderr(&["standard input was a pipe, which is gone"]);
+    test_dir.dcrun("--resume job").run().assert_status(125).assert_stderr_line(&["from a pipe", "--force"]);
+    let done = test_dir.dcrun("--resume job --force").run().assert_status(0);
     assert_eq!(done.stdout_text(), "");
     // A file is opened again.
     test_dir.write("in", "skipped\nof the file\n");

@@ -7,7 +7,8 @@ use crate::error::DcrunError;
 use crate::event_loop::DcrunSession;
 use crate::prepare::{ResumeOutcome, ResumeOverrides, cluster};
 use crate::request::{RunOptions, Verbosity};
-use crate::rerun::renewed_waits;
+use crate::rerun::{end_at_scheduler, renewed_waits};
+use crate::reuse::OutputFile;
 use dc_client::{ClusterError, SchedulerTarget};
 use dc_job::job::DurableJobState;
 use dc_model::cluster::client::JobRef;
@@ -49,6 +50,7 @@ pub(super) fn prepare_resumed_job(
     changes: ResumeOverrides<'_>,
     detach: bool,
 ) -> Result<Option<(SchedulerSession, cluster::PreparedClusterJob, Waits)>, DcrunError> {
+    OutputFile::at_start();
     let refused = |exit_status, why: &str| {
         Err(ClusterError::Refused { exit_status, text: format!("job {id} {why}") }.into())
     };
@@ -61,6 +63,7 @@ pub(super) fn prepare_resumed_job(
         Some(Some(exit::OK)) => return Ok(None),
         _ => {}
     }
+    let end = end_at_scheduler(&mut connection, id)?;
     let attached = connection.attach(JobRef::Id(id), &session.signals)?;
     let mut record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     if record.is_abridged() {
@@ -94,7 +97,7 @@ pub(super) fn prepare_resumed_job(
     }
     let site = (&scheduler.nodes[..], &attached.resource_request.nodes);
     let job = cluster::resume_from_scheduler_state(
-        (record, state),
+        (record, state, end),
         changes,
         site,
         &mut session.run_options,

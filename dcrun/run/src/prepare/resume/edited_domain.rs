@@ -1,13 +1,14 @@
-//! `--continue DIR --keep` after an edit of the domain: only the blocks whose cells differ are computed again.
+//! `--continue DIR --keep` after an edit of the domain: the blocks whose values may differ are computed again.
 //!
 //! Blocks keep their places and subtasks their numbers. The job record is replaced atomically, and stores for each
 //! block the first journal record that applies to it ([`JobRecord::current`]).
 
-use super::{check_domain_unchanged, check_kernel_unchanged};
+use super::check_domain_unchanged;
+use super::earlier_work::programs_of;
 use crate::prepare::JobSetupError;
 use crate::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource};
+use crate::reuse::{Change, SourceCheck};
 use dc_domain::file::DomainFile;
-use dc_domain::mesh::MeshOrigin;
 use dc_domain::{Domain, file};
 use dc_job::partition::{DomainBlock, cover_remaining_cells, split_into_tiles};
 use dc_model::format::{count_with_noun, format_count};
@@ -17,6 +18,7 @@ use dc_spool::journal::JobJournalReplay;
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
 use std::collections::BTreeSet;
+use std::io::Read;
 
 /// The domain's identity for a new job's record, with block hashes if the job uses `--continue`.
 pub(crate) fn domain_identity(
@@ -47,23 +49,14 @@ fn block_versions(domain: &Domain, subtasks: &JobSubtasks, since_seq: u64) -> Ve
 }
 
 /// Adapts the stored job to its domain file, if that file was edited. Returns a message for the user about the changed
-/// blocks.
+/// blocks. With `force` a block counts as changed only if its mask or weights are.
 pub(crate) fn apply_domain_edit(
     spool: &Spool,
     record: &mut JobRecord,
     replay: &JobJournalReplay,
+    force: bool,
 ) -> Result<Option<String>, JobSetupError> {
     let Some(old) = record.domain.clone() else { return Ok(None) };
-    if crate::prepare::work::is_mesh(&old)
-        && let Some(MeshOrigin { path, hash: old_hash, .. }) = file::mesh_origin(&old.file.path)
-        && let Ok(current) = file::identify(&path)
-        && current.hash.to_string() != old_hash
-    {
-        return Err(JobSetupError::DomainChanged {
-            path,
-            remedy: "remove the job's directory to split the mesh again",
-        });
-    }
     // A file that cannot be read is reported later, if the job still needs it.
     match file::identify(&old.file.path) {
         Ok(current) if !current.has_same_content(&old.file) => {}
@@ -90,7 +83,10 @@ pub(crate) fn apply_domain_edit(
             "the job was not started by --continue: remove its directory to compute all again",
         ));
     };
-    check_kernel_unchanged(record, false)?;
+    if !force && let Some(program) = SourceCheck::changed_program(&programs_of(record)) {
+        return Err(JobSetupError::Outdated(Change::File(program).into()));
+    }
+    let compares_blocks = force || has_only_hashed_values(&found);
     record.subtasks = update_blocks(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
         refuse("it would have too many subtasks: remove the job's directory to split the domain again")
     })?;
@@ -101,7 +97,7 @@ pub(crate) fn apply_domain_edit(
     let mut versions = block_versions(&found.domain, &record.subtasks, last_seq);
     let mut changed = Vec::new();
     for (id, version) in (0..).map(SubtaskId).zip(&mut versions) {
-        match blocks.versions.get(id.index()).filter(|old| old.hash == version.hash) {
+        match blocks.versions.get(id.index()).filter(|old| compares_blocks && old.hash == version.hash) {
             Some(same) => *version = *same,
             None => changed.push(id),
         }
@@ -114,12 +110,25 @@ pub(crate) fn apply_domain_edit(
     dc_host::sweep::kill_job_processes(record.uuid)
         .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
     spool.apply_domain_edit(record, &changed, replay)?;
+    if !compares_blocks {
+        let name = escaped(&old.file.path);
+        return Ok(Some(format!("{name} has changed, and all blocks are computed again")));
+    }
     Ok(Some(format!(
         "{} has changed in {} of {}; the work on the others is kept",
         escaped(&old.file.path),
         format_count(changed.len() as u64),
         count_with_noun(u64::from(record.subtasks.len()), "block", "blocks"),
     )))
+}
+
+/// Whether the hashes of the blocks cover all values in the file. Of any other, the kernel may read more than dc has.
+fn has_only_hashed_values(found: &DomainFile) -> bool {
+    let mut magic = [0; 2];
+    let read = std::fs::File::open(&found.file.path).and_then(|mut file| file.read_exact(&mut magic));
+    let is_bitmap = matches!(&magic, b"P1" | b"P4");
+    let has_weights = matches!(&magic, b"P2" | b"P5") && !found.domain.is_mask();
+    read.is_ok() && (is_bitmap || has_weights && found.selection.to_string().is_empty())
 }
 
 /// Returns the old blocks with their costs in this domain, followed by new blocks for uncovered cells.

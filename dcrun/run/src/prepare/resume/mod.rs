@@ -1,11 +1,11 @@
 //! Resumes a job: finds and locks it, compares it with what it was, and cleans up after its last run.
 //!
-//! In order: the directory is locked and read, the journal is replayed, kernel and domain are compared with those of
-//! the first run, the last run's processes are killed, and a new journal segment is opened. No run writes into an
+//! In order: the directory is locked and read, the journal is replayed, the job's sources are compared with those of
+//! the last run, the last run's processes are killed, and a new journal segment is opened. No run writes into an
 //! earlier run's segment, so a torn tail is never overwritten.
 
+pub(super) mod earlier_work;
 pub(super) mod edited_domain;
-pub(super) mod finished_subtasks;
 pub(super) mod other_ranks;
 pub(super) mod past_runs;
 pub(super) mod same_job;
@@ -19,6 +19,7 @@ use super::{
     build_run_inputs, kernel, mpi, work,
 };
 use crate::request::{RequestError, RunOptions, Verbosity, check_merges, check_time_limit_warning};
+use crate::reuse::{OutputFile, RunEnd};
 use crate::script_step::tmpdir::follow_tmpdir;
 use crate::signals::with_signals_unblocked;
 use dc_client::report::JobReportBuilder;
@@ -30,7 +31,8 @@ use dc_model::Record;
 use dc_model::job::{DomainKind, JobRecord, MergeTarget};
 use dc_model::wire::StarterHello;
 use dc_spool::journal::JobJournalReplay;
-use dc_spool::spool::{ResumedSpool, Spool, SpoolError};
+use dc_spool::spool::{ResumedSpool, Spool, SpoolError, used_attempts};
+use earlier_work::EarlierWork;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -45,7 +47,7 @@ pub(crate) enum ResumeOutcome<T> {
 /// What a resume's command line changes about the job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResumeOverrides<'a> {
-    /// Whether to accept a changed kernel or domain.
+    /// Whether to keep the earlier work, whatever has changed.
     pub force: bool,
     /// New merge targets, if any are given.
     pub merges: &'a [MergeTarget],
@@ -64,8 +66,8 @@ pub(crate) fn resume(
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<ResumeOutcome<ReadyLocalJob>, JobSetupError> {
-    let (ResumedSpool { spool, job: record, replay }, on_other_ranks) =
-        open_and_lock_job(directory, changes.merges, run_options, at)?;
+    let (ResumedSpool { spool, job: record, replay }, to_store) =
+        open_and_lock_job(directory, changes, run_options, at)?;
     let mut spec = JobSpec::from_record(&record, machine.topology()?);
     fit::check_fits_machine(&mut spec, &record, machine.is_real_machine())?;
     let inventory = fit::check_device_inventory(&record)?;
@@ -79,8 +81,7 @@ pub(crate) fn resume(
     broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
     let (account, cores) =
         (past_runs::report_builder_from_journal(&record, &replay), PredictionCores::local(job.spec()));
-    let prepared =
-        prepare_resumed_run(record, account, (job.durable(), &cores), changes.force, run_options, at)?;
+    let prepared = prepare_resumed_run(record, account, (job.durable(), &cores), run_options, at)?;
     let record = &prepared.record;
     if job.spec().is_gang() {
         mpi::check_gang(job.spec())?;
@@ -89,9 +90,7 @@ pub(crate) fn resume(
     dc_host::sweep::kill_job_processes(record.uuid)
         .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
     let starter = machine.take_or_launch_starter(record.options.ranks, record.uuid)?;
-    if let Some(changed) = &on_other_ranks {
-        spool.replace_record(changed)?;
-    }
+    spool.replace_record(&to_store)?;
     let writer = spool.start_next_epoch(&replay)?;
     let mut hello = StarterHello::from_record(record, spool.path(), &prepared.inputs);
     (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::broadcast_dir(spool.dir(), record));
@@ -110,36 +109,56 @@ pub(crate) fn resume(
     }))
 }
 
-/// Opens and locks the job in a directory, and applies this run's options to its record. With another `-n` it also returns
-/// the record to store, once the run is sure to begin.
+/// Opens and locks the job in a directory, applies this run's options to its record, and checks its earlier work. Also
+/// returns the record to store, once the run is sure to begin.
 pub(super) fn open_and_lock_job(
     directory: &Path,
-    merges: &[MergeTarget],
+    changes: ResumeOverrides<'_>,
     run_options: &mut RunOptions,
     at: &ProcessEnv,
-) -> Result<(ResumedSpool, Option<JobRecord>), JobSetupError> {
+) -> Result<(ResumedSpool, JobRecord), JobSetupError> {
+    OutputFile::at_start();
     let directory = at.cwd.join(directory);
     check_owner(&directory)?;
-    let ResumedSpool { spool, job: mut record, replay } = Spool::resume(&directory)?;
+    let ResumedSpool { spool, job: mut record, mut replay } = Spool::resume(&directory)?;
     let has_done_subtasks = replay.records.iter().any(|(_, record)| matches!(record, Record::Done { .. }));
     follow_tmpdir(&mut record, has_done_subtasks, at)?;
     if run_options.continues && (run_options.keep || record.options.keep) {
-        let note = with_signals_unblocked(|| edited_domain::apply_domain_edit(&spool, &mut record, &replay))?;
+        let edit = || edited_domain::apply_domain_edit(&spool, &mut record, &replay, changes.force);
+        let note = with_signals_unblocked(edit)?;
         note.iter()
             .filter(|_| run_options.verbosity > Verbosity::Quiet)
             .for_each(|note| crate::messages::print_message(note));
     }
-    let has_other_ranks =
-        other_ranks::change_ranks(&mut record, Some(spool.path()), has_done_subtasks, run_options)?;
-    let on_other_ranks = if has_other_ranks { Some(record.clone()) } else { None };
-    let earlier_env = record.env.clone();
-    apply_run_options(&mut record, merges, run_options, at)?;
-    if has_done_subtasks && run_options.continues_in_rerun {
-        finished_subtasks::check_finished_subtasks(&record, &earlier_env)?;
-    } else if has_done_subtasks && run_options.continues && crate::script_step::is_script_requeued(at) {
-        finished_subtasks::warn_of_earlier_output(&record);
+    let stored = record.clone();
+    let job = replay_job(super::cluster::cluster_job_spec(&stored), &stored, &replay, &spool)?;
+    let state = job.durable();
+    other_ranks::change_ranks(&mut record, Some(spool.path()), has_done_subtasks, run_options)?;
+    let mut to_store = record.clone();
+    apply_run_options(&mut record, changes.merges, run_options, at)?;
+    // The status 0 of `--continue` says that the results are those of its command line.
+    let has_succeeded = state.phase == JobPhase::Ended(dc_model::exit::OK);
+    if !has_succeeded || !changes.merges.is_empty() || run_options.continues {
+        let with_files = used_attempts(spool.dir()).unwrap_or_default();
+        let work = EarlierWork {
+            state,
+            end: end_of_run(&spool, &replay),
+            env: &stored.env,
+            saved: Some(with_files.into_iter().map(|(subtask, _)| subtask).collect()),
+        };
+        let outdated = with_signals_unblocked(|| work.check(&mut record, changes.force, run_options, at))?;
+        if !outdated.is_empty() {
+            replay = earlier_work::discard_work(&spool, &stored, &replay, state, &outdated)?;
+        }
+        to_store.options.sources.clone_from(&record.options.sources);
     }
-    Ok((ResumedSpool { spool, job: record, replay }, on_other_ranks))
+    Ok((ResumedSpool { spool, job: record, replay }, to_store))
+}
+
+/// When the latest run of the job in a directory has ended.
+pub(crate) fn end_of_run(spool: &Spool, replay: &JobJournalReplay) -> RunEnd {
+    let has_ended = matches!(replay.records.last(), Some((_, Record::Ended { .. })));
+    RunEnd::of_file(&spool.path().join(dc_spool::layout::journal(replay.epoch)), !has_ended)
 }
 
 /// Applies this run's environment and options to a job's record.
@@ -193,13 +212,11 @@ pub(super) fn replay_job(
         .map_err(|error| JobSetupError::Replay { dir: spool.path().to_owned(), error })
 }
 
-/// Prepares the next run of a resumed job from its saved state, on these cores. Checks its merge targets, and that its
-/// kernel and domain are unchanged.
+/// Prepares the next run of a resumed job from its saved state, on these cores. Checks its merge targets.
 pub(super) fn prepare_resumed_run(
-    mut record: JobRecord,
+    record: JobRecord,
     account: JobReportBuilder,
     (state, cores): (&DurableJobState, &PredictionCores<'_>),
-    force: bool,
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedJob, JobSetupError> {
@@ -211,28 +228,20 @@ pub(super) fn prepare_resumed_run(
         &record.options,
         merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
     )?;
-    // The step of a script is resumed by its script, to which nobody can add --force.
-    if !force && at.var(dc_client::ALLOCATION_VARIABLE).is_none() {
-        crate::rerun::check_not_replaced(record.uuid).map_err(Box::new)?;
-    }
-    with_signals_unblocked(|| check_kernel_unchanged(&mut record, force))?;
-    if !force && let Some(why) = with_signals_unblocked(|| crate::map::resume::outdated_work(&record, state))
-    {
-        return Err(JobSetupError::OutdatedMap(why));
+    if !super::container::has_kernel_in_image(&record) {
+        kernel::find_executable(record.kernel.path.as_os_str(), None, Path::new("/"))?;
     }
     let launcher = record
         .options
         .mpi
         .map(|family| mpi::launcher_for_resume(family, &record.kernel.path, at))
         .transpose()?;
-    let domain = with_signals_unblocked(|| check_domain_unchanged(&record, force))?;
+    let domain = with_signals_unblocked(|| check_domain_unchanged(&record, true))?;
     let input = stdin::rank_stdin_source(&record, true)?;
     let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
     let failure = &record.options.failure;
     let may_overwrite = failure.protects_files && !failure.has_restart_files && !has_checkpoints;
-    for warning in crate::rerun::changed_input_warnings(record.uuid) {
-        crate::messages::print_message(&warning);
-    }
+    crate::rerun::save_renewed_sources(&record);
     let mut warnings = Vec::new();
     if may_overwrite {
         warnings.push(crate::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned());
@@ -291,22 +300,6 @@ pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
     Ok(())
 }
 
-pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
-    let path = record.kernel.path.clone();
-    let own_kernel = if super::container::has_kernel_in_image(record) { None } else { Some(&record.kernel) };
-    if own_kernel.is_some() {
-        kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
-    }
-    for file in own_kernel.into_iter().chain(&record.programs) {
-        if !force
-            && !dc_sys::hash::identify_file(&file.path).map_err(SpoolError::File)?.has_same_content(file)
-        {
-            return Err(JobSetupError::KernelChanged { path: file.path.clone() });
-        }
-    }
-    Ok(())
-}
-
 /// Rereads the domain and checks that it is unchanged. Even with `--force` its shape must not change.
 pub(super) fn check_domain_unchanged(
     record: &JobRecord,
@@ -315,7 +308,7 @@ pub(super) fn check_domain_unchanged(
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
     let changed = |remedy| JobSetupError::DomainChanged { path: path.clone(), remedy };
-    if !dc_domain::file::identify(&path).map_err(SpoolError::File)?.has_same_content(&identity.file) && !force
+    if !force && !dc_domain::file::identify(&path).map_err(SpoolError::File)?.has_same_content(&identity.file)
     {
         return Err(changed("--force resumes anyway"));
     }

@@ -24,6 +24,8 @@ pub enum FixedRanks {
         "its kernel is not known to save named arrays (dcarrays(3)), and its checkpoints fit only its own blocks"
     )]
     OwnCheckpoints,
+    #[error("other ranks would need other blocks than those of its --split")]
+    Tiles,
     #[error("it has only its merge left")]
     Computed,
 }
@@ -33,6 +35,7 @@ fn check_movable(
     record: &JobRecord,
     spool: Option<&Path>,
     has_results: bool,
+    ranks: u32,
 ) -> Result<Option<String>, FixedRanks> {
     let options = &record.options;
     let has_own_work =
@@ -51,34 +54,43 @@ fn check_movable(
     if has_results {
         return Err(FixedRanks::Computed);
     }
+    // dc_start cuts the domain anew unless each rank has one block, or the kernel takes several.
+    let blocks = record.subtasks.iter().filter(|subtask| subtask.cells > 0).count() as u32;
+    if has_tiles(record) && (ranks > blocks || options.ranks == blocks) {
+        return Err(FixedRanks::Tiles);
+    }
     SavedSetList::read_latest(&arrays::directory(record, spool)).ok_or(FixedRanks::OwnCheckpoints).map(Some)
 }
 
-/// Gives the job the ranks of this run's command line, and returns whether they are others. `spool` is the job's own
-/// directory, if it has one.
+fn has_tiles(record: &JobRecord) -> bool {
+    let blocks = record.domain.as_ref().and_then(|domain| domain.blocks.as_ref());
+    record.options.has_tiles || matches!(blocks, Some(blocks) if blocks.tile.is_some())
+}
+
+/// Gives the job the ranks of this run's command line. `spool` is the job's own directory, if it has one.
 pub(in crate::prepare) fn change_ranks(
     record: &mut JobRecord,
     spool: Option<&Path>,
     has_results: bool,
     run_options: &RunOptions,
-) -> Result<bool, JobSetupError> {
-    let Some((least, ranks)) = run_options.resumed_ranks else { return Ok(false) };
+) -> Result<(), JobSetupError> {
+    let Some((least, ranks)) = run_options.resumed_ranks else { return Ok(()) };
     let least = least.filter(|_| record.options.mpi.is_some());
     if ranks == record.options.ranks && least == record.options.ranks_min {
-        return Ok(false);
+        return Ok(());
     }
-    let saved_sets = match check_movable(record, spool, has_results) {
+    let saved_sets = match check_movable(record, spool, has_results, ranks) {
         Ok(saved_sets) => saved_sets,
         Err(why) if run_options.continues || matches!(why, FixedRanks::Computed) => {
             crate::messages::print_message(&format!("the job keeps -n {}: {why}", record.options.ranks));
-            return Ok(false);
+            return Ok(());
         }
         Err(why) => return Err(JobSetupError::FixedRanks(why)),
     };
     record.options.ranks = ranks;
     record.options.ranks_min = least;
     let wanted = if record.options.node.rebalance { ranks.saturating_mul(BLOCKS_PER_RANK) } else { ranks };
-    if let Some(saved_sets) = saved_sets.filter(|_| wanted > record.subtasks.len()) {
+    if let Some(saved_sets) = saved_sets.filter(|_| wanted > record.subtasks.len() && !has_tiles(record)) {
         split_anew(record, wanted.min(COUNT_MAX))?;
         arrays::set_variable(record, SAVED_SETS_VARIABLE, saved_sets);
         let subtasks = record.subtasks.iter().filter(|subtask| subtask.cells > 0).count();
@@ -87,7 +99,7 @@ pub(in crate::prepare) fn change_ranks(
         }
         record.options.ranks = ranks.min(subtasks as u32);
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Gives the job more blocks, since each rank needs a subtask. It never loses one, whose checkpoint may be needed.

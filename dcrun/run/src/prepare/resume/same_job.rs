@@ -1,13 +1,14 @@
 //! Checks that the job in the directory of `--continue` is the one that the command line describes.
 
 use super::check_owner;
+use crate::prepare::files::stdin::detect_original_stdin;
 use crate::prepare::restart_files::recipe_options;
 use crate::prepare::work::{BuiltSubtasks, build_subtasks, is_mesh};
 use crate::prepare::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs, kernel};
 use crate::request::{NewJobRequest, SubtaskSource};
 use dc_domain::{DomainSelection, file};
 use dc_model::args::SubtaskArgEntry;
-use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget};
+use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget, OriginalStdin};
 use dc_model::syntax::shell::quoted;
 use dc_spool::layout;
 use dc_spool::spool::Spool;
@@ -35,22 +36,18 @@ pub(crate) fn check_same_job(
         return Ok(());
     };
     crate::script_step::tmpdir::rename_tmpdir(&mut record, at);
+    crate::reuse::OutputFile::at_start();
     let difference = command_difference(&record, typed, at, machine)
         .or_else(|| image_difference(&record, typed))
         .or_else(|| domain_difference(&record, typed, &at.cwd))
         .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
         .or_else(|| chain_difference(&record, typed, &at.cwd))
-        .or_else(|| merges_difference(&record, typed, &at.cwd));
-    let Some((what, stored, typed)) = difference else {
-        if !is_same_file(&record.cwd, &at.cwd) {
-            let first = quoted(&record.cwd);
-            crate::messages::print_message(&format!(
-                "the job goes on in {first}, where it began, and not here"
-            ));
-        }
-        return Ok(());
-    };
+        .or_else(|| merges_difference(&record, typed, &at.cwd))
+        .or_else(|| directory_difference(&record, typed, &at.cwd))
+        .or_else(|| stdin_difference(&record, typed))
+        .or_else(|| broadcast_difference(&record, typed, &at.cwd));
+    let Some((what, stored, typed)) = difference else { return Ok(()) };
     // Report a running job as running, rather than as different.
     Spool::resume(&dir)?;
     Err(JobSetupError::OtherJob { dir, what, stored, typed })
@@ -146,6 +143,37 @@ fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry
         .collect();
     all.dedup();
     all
+}
+
+fn directory_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
+    let given = cwd.join(typed.chdir.clone().unwrap_or_default());
+    if is_same_file(&record.cwd, &given) {
+        return None;
+    }
+    Some(("another working directory", quoted(&record.cwd), quoted(given.components().as_path())))
+}
+
+/// A resume opens the file of the first run again, whatever its own standard input is.
+fn stdin_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let OriginalStdin::File { path: stored, .. } = &record.options.streams.original_stdin else {
+        return None;
+    };
+    let OriginalStdin::File { path: given, .. } = detect_original_stdin(&typed.options) else { return None };
+    if is_same_file(stored, &given) || record.options.items.is_some() {
+        return None;
+    }
+    Some(("another standard input", quoted(stored), quoted(&given)))
+}
+
+/// A resume reads the copies that the first run has made.
+fn broadcast_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
+    for path in &typed.nodes.bcast {
+        let Ok(hash) = dc_client::broadcast::hash(&cwd.join(path)) else { continue };
+        if record.options.node.broadcast.iter().all(|file| file.hash != hash) {
+            return Some(("other files of --bcast", "those of its first run".to_owned(), quoted(path)));
+        }
+    }
+    None
 }
 
 fn chain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {

@@ -4,6 +4,7 @@ mod detached;
 mod output;
 mod random_edits;
 mod rerun;
+mod sources;
 
 use dc_integration::{FinishedCommand, OneHostCluster, TestCommand, TestDir};
 

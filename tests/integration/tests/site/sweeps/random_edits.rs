@@ -12,7 +12,7 @@ fn words(values: &[u64]) -> String {
 fn edit_and_rerun(desk: &Desk, name: &str) {
     let mut random = TestRng::for_test(name);
     let mut rows = vec![1, 2, 3];
-    let mut done: Vec<u64> = Vec::new();
+    let mut done: Vec<(usize, u64)> = Vec::new();
     let mut factor = 2;
     let rounds = count_from_env("DC_EDITS", 10);
     for round in 0..rounds {
@@ -38,16 +38,11 @@ fn edit_and_rerun(desk: &Desk, name: &str) {
             words(&rows)
         ));
 
-        let mut to_compute = Vec::new();
-        let mut earlier = std::mem::take(&mut done);
-        for value in &rows {
-            match earlier.iter().position(|known| known == value) {
-                Some(position) => done.push(earlier.remove(position)),
-                None => to_compute.push(*value),
-            }
-        }
+        let today = Vec::from_iter(rows.iter().copied().enumerate());
+        let running = today.iter().filter(|row| !done.contains(row));
+        let mut to_compute = Vec::from_iter(running.map(|(_, value)| *value));
         to_compute.sort_unstable();
-        done.extend(to_compute.iter().filter(|value| **value != bad));
+        done = today.into_iter().filter(|row| row.1 != bad || done.contains(row)).collect();
         let fails = to_compute.contains(&bad);
         let line = match desk.has_queue {
             true => format!("dcrun --detach {options}; dcctl wait last"),

@@ -80,8 +80,9 @@ fn an_array_takes_todays_script_and_its_followers_come_along() {
     assert_eq!(desk.take_computed(), "1 2 3 60 71 73");
     desk.run("dcrun --rerun 2", 125).assert_stderr(&["dcrun --rerun 1 runs both"]);
     desk.output("rm bad-2; sed -i s/1-3/1-4/ task.sh; echo 'echo $SLURM_ARRAY_TASK_COUNT $SLURM_MEM_PER_NODE' >>task.sh");
+    desk.run("dcrun --rerun 1", 1).assert_stderr(&["task.sh has changed", "--all", "--force"]);
     let said = desk
-        .run("dcrun --rerun 1 --mem 100M", 0)
+        .run("dcrun --rerun 1 --force --mem 100M", 0)
         .assert_stderr(&["keeps 2 tasks, and runs 2", "task.sh has changed"]);
     desk.output("dcctl wait $(dcqueue -h -o id) 9");
     assert_eq!(desk.take_computed(), "2 4 20 30 40 72 80", "{said}");
@@ -95,16 +96,16 @@ fn an_array_that_its_scheduler_has_forgotten_is_found_in_the_accounts() {
     desk.run("seq 3 >lines; touch bad-2; dcbatch -W -a @lines --wrap './model $DC_ARRAY_LINE'", 1);
     desk.cluster.as_ref().unwrap().configure("lease = \"60s\"\nended_jobs_max = 1");
     desk.output("dcctl reload; while dcqueue -a -h -o id | grep -qw 1; do dcbatch -W --wrap true; done");
-    desk.output("rm bad-2; seq 0 3 >lines; dcrun --rerun 1");
-    assert_eq!(desk.take_computed(), "0 1 2 2 3");
+    desk.output("rm bad-2; seq 4 >lines; dcrun --rerun 1");
+    assert_eq!(desk.take_computed(), "1 2 2 3 4");
 }
 
 #[test]
-fn a_resume_says_that_the_table_has_changed() {
+fn a_resume_with_an_old_table_needs_force() {
     let desk = Desk::on_one_machine();
     desk.run("touch bad-2; dcrun $SWEEP", 1);
-    desk.run("rm bad-2; echo 4 >>runs.csv; dcrun --resume", 0).assert_stderr(&["runs.csv has changed"]);
-    desk.output("dcrun --rerun");
+    desk.run("rm bad-2; echo 4 >>runs.csv; dcrun --resume", 125).assert_stderr(&["runs.csv has changed"]);
+    desk.output("dcrun --resume --force; dcrun --rerun");
     assert_eq!(desk.take_computed(), "1 2 2 3 4");
 }
 
@@ -154,7 +155,7 @@ fn a_changed_module_or_script_of_a_row_is_noticed() {
         desk.output(&format!(
             "touch fit.py step1 step2 step3; dcrun --subtasks runs.csv {command}; echo >>{file}"
         ));
-        desk.run("dcrun --rerun", 0).assert_stderr(&[&format!("{file} has changed")]);
+        desk.run("dcrun --rerun", 125).assert_stderr(&[&format!("{file} has changed")]);
     }
 }
 
@@ -167,14 +168,6 @@ fn a_rerun_that_has_done_nothing_has_lost_nothing() {
     let (_, advice) = messages.rsplit_once("good rows: ").unwrap();
     let script = format!("{} || :; grep -c done out.csv", advice.lines().next().unwrap());
     assert!(desk.output(&script).ends_with('2'));
-}
-
-#[test]
-fn the_missing_output_of_a_kept_row_is_named() {
-    let script = "dcrun --subtasks runs.csv -o {x}.txt ./model {x}; rm 2.txt; dcrun --rerun";
-    let desk = Desk::on_one_machine();
-    desk.run(script, 0).assert_stderr(&["2.txt, the output of a kept row, is missing"]);
-    desk.run("dclog last", 1).assert_stderr(&["2.txt does not exist"]);
 }
 
 #[test]
@@ -197,20 +190,6 @@ fn a_follower_keeps_its_hold() {
     );
     assert!(desk.output("dcctl explain 4").contains("held"));
     assert_eq!(desk.take_computed(), "1");
-}
-
-#[test]
-fn an_edit_that_was_undone_is_mentioned() {
-    let script = "dcrun $SWEEP; touch -d '1 second' model; dcrun --rerun";
-    Desk::on_one_machine().run(script, 0).assert_stderr(&["model was written since"]);
-}
-
-#[test]
-fn a_changed_input_of_a_kept_row_is_named() {
-    let desk = Desk::on_one_machine();
-    let unchanged = desk.run("touch 1.in 2.in 3.in; dcrun -i {x}.in $SWEEP; dcrun --rerun", 0).stderr_text();
-    assert!(!unchanged.contains("was written"), "{unchanged}");
-    desk.run("touch -d '1 second' 2.in; dcrun --rerun", 0).assert_stderr(&["2.in was written since"]);
 }
 
 #[test]
@@ -288,40 +267,14 @@ fn a_sweep_that_has_read_a_pipe_needs_it_again() {
 }
 
 #[test]
-fn a_moved_line_runs_again_if_the_script_uses_its_index() {
+fn rows_and_lines_that_have_moved_run_under_their_new_numbers() {
     let desk = Desk::on_cluster();
     desk.run("seq 3 >lines; dcbatch -W -a @lines --wrap 'echo $DC_ARRAY_LINE >out$DC_ARRAY_TASK_ID'", 0);
-    desk.run("sed -i 1d lines; dcrun --rerun", 0);
+    desk.run("sed -i 1d lines; dcrun --rerun", 0).assert_stderr(&["2 moved"]);
     assert_eq!(desk.output("cat out1 out2"), "2 3");
-}
-
-#[test]
-fn a_moved_row_runs_again_if_a_called_script_or_the_command_uses_its_number() {
-    let desk = Desk::on_cluster();
-    desk.dir.write("task", "#!/bin/sh\necho $DC_ARRAY_LINE >out$DC_ARRAY_TASK_ID\n");
-    desk.run("chmod +x task; seq 2 >lines; dcbatch -W -a @lines --wrap ./task", 0);
-    desk.run("seq 0 2 >lines; dcrun --rerun", 0).assert_stderr(&["have moved count as new (2)"]);
-    assert_eq!(desk.output("cat out1 out2 out3"), "0 1 2");
-    desk.run("dcrun --subtasks runs.csv sh -c 'echo {x} >row$DC_SUBTASK'", 0);
+    desk.run("dcrun --subtasks runs.csv --result stdout --merge concat:seeds printenv DC_SUBTASK", 0);
     desk.run("sed -i '2a 9' runs.csv; dcrun --rerun", 0).assert_stderr(&["keeps 1 row,"]);
-    assert_eq!(desk.output("cat row0 row1 row2 row3"), "1 9 2 3");
-}
-
-#[test]
-fn a_row_that_takes_the_number_of_a_kept_row_is_mentioned() {
-    let desk = Desk::on_one_machine();
-    let appended = desk.run("dcrun $SWEEP; echo 4 >>runs.csv; dcrun --rerun", 0).stderr_text();
-    assert!(!appended.contains("moved"), "{appended}");
-    desk.run("sed -i '1a 9' runs.csv; dcrun --rerun", 0)
-        .assert_stderr(&["keeps 4 rows", "kept rows have moved"]);
-}
-
-#[test]
-fn a_moved_line_runs_again_if_a_sourced_file_uses_its_index() {
-    let desk = Desk::on_cluster();
-    desk.dir.write("setup.sh", "echo $DC_ARRAY_LINE >out$SLURM_ARRAY_TASK_ID\n");
-    desk.run("seq 2 >lines; dcbatch -W -a @lines --wrap '. ./setup.sh'; seq 0 2 >lines; dcrun --rerun", 0);
-    assert_eq!(desk.output("cat out1 out2 out3"), "0 1 2");
+    assert_eq!(desk.output("cat seeds"), "0 1 2 3");
 }
 
 #[test]

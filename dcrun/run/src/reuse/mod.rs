@@ -1,0 +1,17 @@
+//! What a result depends on, and so whether a later run may keep it: docs/design/rerun.md has the rules.
+//!
+//! A job notes its [`Sources`] when a run begins. `--rerun`, `--resume`, `--continue` and a step of a requeued script ask
+//! one [`SourceCheck`] what has changed since. Nothing here decides what follows from a change.
+
+mod check;
+mod names;
+mod output;
+mod pipe;
+mod sources;
+
+pub(crate) use check::{Change, SourceCheck};
+pub(crate) use names::{names_in_word, output_name_matches};
+pub(crate) use output::OutputFile;
+pub(crate) use pipe::peek_piped_input;
+pub use sources::note_sources;
+pub(crate) use sources::{HashedFile, RunEnd, Sources, wait_for_file_clock};

@@ -1,0 +1,175 @@
+//! Finds the words of a job that may name files. There is no I/O here: a word that names no file costs only a look.
+
+use dc_model::args::SubtaskArgEntry;
+use dc_model::job::{JobRecord, OriginalStdin, StdinOption};
+use dc_model::syntax::pattern::{FilePattern, PatternValues};
+use dc_model::{Rank, Subtask, SubtaskId};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+const NAME_BYTES_MAX: usize = 1024;
+/// These directories have no files with a content of their own.
+const KERNEL_DIRECTORIES: [&[u8]; 3] = [b"/dev/", b"/proc/", b"/sys/"];
+
+/// The names in one argument: the whole of it, the value of an option, and the words of shell code. The target of `>` is
+/// known to be no input.
+pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
+    let mut parts = vec![word];
+    if let Some(equals) = memchr::memchr(b'=', word) {
+        parts.push(&word[equals + 1..]);
+    }
+    if let [b'-', letter, value @ ..] = word
+        && *letter != b'-'
+    {
+        parts.push(value);
+    }
+    let mut is_written = false;
+    for quoted in word.split(|byte| b"'\"".contains(byte)) {
+        if !is_written {
+            parts.push(quoted);
+        }
+        for piece in quoted.split_inclusive(is_shell_separator) {
+            let name = piece.strip_suffix(b">").unwrap_or(piece);
+            let name = name.split(is_shell_separator).next().unwrap_or_default();
+            if !name.is_empty() && !std::mem::take(&mut is_written) {
+                parts.push(name);
+                parts.extend(name.split(|byte| b"=,:@".contains(byte)));
+            }
+            is_written |= piece.ends_with(b">");
+        }
+    }
+    let mut names = Vec::new();
+    for part in parts.into_iter().filter(|part| may_be_name(part)) {
+        names.push(PathBuf::from(OsStr::from_bytes(part)));
+    }
+    names.dedup();
+    names
+}
+
+fn is_shell_separator(byte: &u8) -> bool {
+    byte.is_ascii_whitespace() || b";|&<>()`".contains(byte)
+}
+
+fn may_be_name(part: &[u8]) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&part.len())
+        && !matches!(part[0], b'-' | b'$')
+        && !part.iter().any(|byte| b"\n;|<>".contains(byte))
+        && !KERNEL_DIRECTORIES.iter().any(|directory| part.starts_with(directory))
+}
+
+/// The names that all subtasks have. The text of a batch script is a program, and not an argument.
+pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
+    let words = match record.submitted_script() {
+        Some(script) if script.is_wrapped => vec![script.text],
+        Some(script) => script.args,
+        None => record.argv.iter().skip(1).cloned().collect(),
+    };
+    words.iter().flat_map(|word| names_in_word(word)).collect()
+}
+
+/// The file on a subtask's standard input.
+pub(super) fn stdin_name(record: &JobRecord, number: u32, subtask: &Subtask) -> Option<PathBuf> {
+    let streams = &record.options.streams;
+    match (&streams.stdin, &streams.original_stdin) {
+        (StdinOption::File(pattern), _) => file_of_subtask(record, pattern, number, subtask),
+        (_, OriginalStdin::File { path, .. }) if reads_own_stdin(record, number) => Some(path.clone()),
+        _ => None,
+    }
+}
+
+/// The names of a subtask's standard input, and those in its own arguments and columns.
+pub(super) fn own_names(record: &JobRecord, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
+    let mut names = Vec::from_iter(stdin_name(record, number, subtask));
+    for entry in subtask.args.iter() {
+        match entry.into() {
+            SubtaskArgEntry::Argument(word) => names.extend(names_in_word(word)),
+            SubtaskArgEntry::Variable(variable) => {
+                let value = variable.splitn(2, |byte| *byte == b'=').nth(1);
+                names.extend(names_in_word(value.unwrap_or_default()));
+            }
+            SubtaskArgEntry::Program { .. } => {}
+        }
+    }
+    names
+}
+
+/// Whether a subtask gets dcrun's standard input. Items are compared with their log instead.
+pub(super) fn reads_own_stdin(record: &JobRecord, number: u32) -> bool {
+    match record.options.streams.stdin {
+        _ if record.options.items.is_some() => false,
+        StdinOption::Default => number == 0,
+        StdinOption::Own(reader) => number == reader,
+        StdinOption::OwnForAll => true,
+        StdinOption::Nowhere | StdinOption::File(_) => false,
+    }
+}
+
+/// The file that a pattern of `-i` or `-o` names for a subtask, unless that depends on where and when it has run.
+pub(super) fn file_of_subtask(
+    record: &JobRecord,
+    text: &[u8],
+    number: u32,
+    subtask: &Subtask,
+) -> Option<PathBuf> {
+    let pattern = FilePattern::parse(text).ok()?;
+    let depends_on_run = pattern.is_per_rank() || pattern.is_per_node();
+    let depends_on_job = pattern.is_per_job() || pattern.is_per_step();
+    // A rank of an MPI job has one file for all its subtasks.
+    let is_of_rank = pattern.is_per_subtask() && record.options.mpi.is_some();
+    if depends_on_run || depends_on_job || is_of_rank || memchr::memmem::find(text, b"%u").is_some() {
+        return None;
+    }
+    let name = record.name.clone().into_bytes();
+    let values = PatternValues { name, row: subtask.args.clone(), ..PatternValues::default() };
+    let file = pattern.expand(&values, Rank(0), SubtaskId(number)).ok()?;
+    may_be_name(&file).then(|| OsString::from_vec(file).into())
+}
+
+/// Whether a name has the text that a pattern of `-o` or `--checkpoint-files` has before and after its placeholders.
+pub(crate) fn output_name_matches(pattern: &[u8], name: &Path) -> bool {
+    let name = name.as_os_str().as_bytes();
+    let Some(first) = pattern.iter().position(|byte| b"%*?[{".contains(byte)) else { return name == pattern };
+    let mut ending = &pattern[pattern.iter().rposition(|byte| b"%*?[]{}".contains(byte)).unwrap_or(first)..];
+    if ending.starts_with(b"%") {
+        let digits = ending[1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        ending = &ending[1 + digits..];
+    }
+    name.starts_with(&pattern[..first]) && name.ends_with(ending.get(1..).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_found_in_options_lists_and_shell_code() {
+        for (word, name) in [
+            ("a b.dat", "a b.dat"),
+            ("--in=a b.dat", "a b.dat"),
+            ("-ia.dat", "a.dat"),
+            ("--in=a.dat,b.dat", "b.dat"),
+            ("@list", "list"),
+            ("./fit <a.dat|sort", "a.dat"),
+            ("cat 'a b.dat' >out", "a b.dat"),
+            ("echo >log; cat a.dat", "a.dat"),
+        ] {
+            assert!(names_in_word(word.as_bytes()).contains(&name.into()), "{word}");
+        }
+    }
+
+    #[test]
+    fn the_target_of_a_redirection_is_no_input() {
+        for word in ["echo >out", "echo >> out", "echo 2>'out'"] {
+            assert!(!names_in_word(word.as_bytes()).contains(&"out".into()), "{word}");
+        }
+    }
+
+    #[test]
+    fn names_are_matched_around_placeholders() {
+        for pattern in ["out.7.txt", "out.%4T.txt", "out.*", "{x}.txt"] {
+            assert!(output_name_matches(pattern.as_bytes(), Path::new("out.7.txt")), "{pattern}");
+            assert!(!output_name_matches(pattern.as_bytes(), Path::new("in.7.dat")), "{pattern}");
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! What a rerun or a resume keeps after a program, an input or an output has changed.
+
+use super::Desk;
+
+/// Prints the file of its row, and fails if that is bad.
+const FILES: &str = "echo 1 >a; echo 2 >b; echo bad >c; printf '%s\\n' file a b c >files.csv
+    printf '#!/bin/sh\\necho ${1#*=} >>ran; grep -v bad ${1#*=}' >show; chmod +x show";
+const MERGED: &str = "-n 1 --keep-going --subtasks files.csv --result stdout --merge concat:all";
+
+#[test]
+fn a_rerun_computes_the_rows_whose_input_has_changed() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        for command in
+            ["./show {file}", "./show --in={file}", "sh -c './show {file}'", "-i {file} grep -v bad"]
+        {
+            desk.run(&format!("{FILES}; dcrun {MERGED} {command}"), 1);
+            let said = desk.run("echo 7 >a; echo 2 >b; echo 3 >c; dcrun --rerun", 0);
+            said.assert_stderr(&["keeps 1 row,", "a has changed"]);
+            assert_eq!(desk.output("cat all"), "7 2 3", "{command}");
+            assert_eq!(desk.output("echo 8 >b; dcrun --rerun; cat all"), "7 8 3", "{command}");
+        }
+    }
+}
+
+#[test]
+fn the_input_of_a_late_row_is_known_by_its_date() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "for n in $(seq 140); do echo $n >in$n; done; (echo n; seq 140) >long.csv; echo 0 >other
+        dcrun --subtasks long.csv cp in{n} out{n}; cp -p other in139",
+    );
+    desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 139 rows"]);
+    assert_eq!(desk.output("cat out139"), "0");
+}
+
+#[test]
+fn an_array_runs_the_tasks_whose_line_names_a_changed_file() {
+    let desk = Desk::on_cluster();
+    desk.run(
+        &format!("{FILES}; sed 1d files.csv >lines; dcbatch -W -a @lines --wrap './show $DC_ARRAY_LINE'"),
+        1,
+    );
+    desk.run("rm ran; echo 7 >a; echo 3 >c; dcrun --resume 1", 125).assert_stderr(&["a has changed"]);
+    desk.output("dcrun --rerun 1");
+    assert_eq!(desk.take_computed(), "a c");
+}
+
+#[test]
+fn a_resume_computes_the_rows_whose_input_has_changed() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        let line = format!("dcrun --continue job {MERGED} ./show {{file}}");
+        desk.run(&format!("{FILES}; {line}"), 1);
+        desk.run(&format!("rm ran; echo 7 >a; {line}"), 1).assert_stderr(&["a has changed"]);
+        assert_eq!(desk.output(&format!("echo 1 >a; echo 3 >c; {line}; cat all")), "1 2 3");
+        assert_eq!(desk.take_computed(), "a a c c");
+    }
+}
+
+#[test]
+fn a_resume_is_refused_if_the_input_of_all_has_changed() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.run(
+            "echo 1 >setup; touch bad-2; dcrun --keep-going --subtasks runs.csv env IN=setup ./model {x}",
+            1,
+        );
+        desk.run("echo 1 >setup; dcrun --resume", 1);
+        desk.run("echo 2 >setup; rm bad-2; dcrun --resume", 125)
+            .assert_stderr(&["setup has changed", "--force"]);
+        desk.output("dcrun --resume --force");
+        assert_eq!(desk.take_computed(), "1 2 2 2 3");
+    }
+}
+
+#[test]
+fn a_corrected_input_of_a_failed_row_and_the_jobs_own_files_hinder_no_resume() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.dir.write("notes", "#!/bin/sh\necho $1 | tee -a old new >$1.out; ./show $1\n");
+        desk.run(
+            &format!(
+                "{FILES}; chmod +x notes; echo >old; dcrun {MERGED} ./notes {{file}} old new {{file}}.out"
+            ),
+            1,
+        );
+        desk.run("dcrun --resume", 1);
+        assert_eq!(desk.output("echo 3 >c; dcrun --resume; dcrun --rerun; cat all"), "1 2 3");
+        assert_eq!(desk.take_computed(), "a b c c c");
+    }
+}
+
+#[test]
+fn a_changed_mapper_is_noticed() {
+    let desk = Desk::on_one_machine();
+    desk.run(&format!("{FILES}; echo 'grep -v bad' >map; dcrun --keep-going --map 'sh map' a c"), 1);
+    desk.run("echo 'sed s/^/x/' >map; dcrun --resume", 125).assert_stderr(&["map has changed"]);
+}
+
+#[test]
+fn an_edit_of_standard_input_while_the_job_runs_is_noticed() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("edit", "cat; [ $DC_SUBTASK != 2 ] || echo 7 >a");
+    let script = format!("{FILES}; dcrun {MERGED} -i {{file}} sh edit; dcrun --rerun; cat all");
+    assert_eq!(desk.output(&script), "7 2 bad");
+}
+
+#[test]
+fn rows_of_two_programs_are_merged_only_by_force() {
+    let desk = Desk::on_one_machine();
+    desk.run(
+        "touch bad-2; dcrun --keep-going --subtasks runs.csv --result stdout --merge concat:all ./model {x}",
+        1,
+    );
+    desk.run("rm bad-2; sed -i 's/\\* 2/* 3/' model; dcrun --rerun", 125)
+        .assert_stderr(&["--all", "--force"]);
+    assert_eq!(desk.output("dcrun --rerun --force; cat all"), "y=2 y=6 y=6");
+    desk.run("dcrun ./model 1; echo >>model; dcrun --rerun", 125).assert_stderr(&["model has changed"]);
+}
+
+#[test]
+fn no_file_is_left_with_less_output() {
+    let desk = Desk::on_one_machine();
+    desk.run("touch bad-3; dcrun -n 1 --spool job --subtasks runs.csv ./model {x} >all", 1);
+    for line in ["--resume job >new", "--continue job >new 2>&1", "--rerun >new 2>&1"] {
+        desk.run(&format!("rm -f bad-3; dcrun {line}"), 125);
+    }
+    assert_eq!(desk.output("dcrun --resume job >>all; cat all"), "y=2 y=4 y=6");
+
+    desk.run("touch bad-3; dcrun -n 1 --subtasks runs.csv -o {x}.txt ./model {x}", 1);
+    desk.run("rm bad-3 1.txt; dcrun --resume", 125).assert_stderr(&["1.txt has lost"]);
+    assert_eq!(desk.output(": >2.txt; dcrun --rerun; cat ?.txt"), "y=2 y=4 y=6");
+}
+
+#[test]
+fn a_row_gets_its_pipe_again_and_counts_only_for_the_same() {
+    let desk = Desk::on_one_machine();
+    // The shell has written a here-document before dcrun starts.
+    let given = |text: &str, options: &str| format!("dcrun {options} <<end\n{text}\nend\ncat all");
+    let sweep =
+        "--keep-going --subtasks runs.csv --result stdout --merge concat:all sh -c 'cat; ./model {x}'";
+    desk.run(&format!("touch bad-1; {}", given("old", sweep)), 1);
+    for option in ["--resume", "--rerun"] {
+        desk.run(&format!("rm -f bad-1; dcrun {option}"), 125).assert_stderr(&["from a pipe"]);
+    }
+    assert_eq!(desk.output(&given("old", "--resume")), "old y=2 y=4 y=6");
+    desk.run(&given("old", "--rerun"), 0).assert_stderr(&["keeps 3 rows"]);
+    assert_eq!(desk.output(&given("new", "--rerun")), "new y=2 y=4 y=6");
+}
+
+#[test]
+fn new_values_in_the_same_cells_are_computed() {
+    let desk = Desk::on_one_machine();
+    for value in ["5", "7"] {
+        desk.dir
+            .write("rain.asc", format!("ncols 1\nnrows 1\nxllcorner 0\nyllcorner 0\ncellsize 1\n{value}\n"));
+        let job = "--continue job --keep --domain rain.asc --result stdout --merge concat:all";
+        assert_eq!(desk.output(&format!("dcrun -n 1 {job} tail -n 1 rain.asc; cat all")), value);
+    }
+}
+
+#[test]
+fn a_resume_on_other_ranks_does_not_cut_tiles_anew() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("grid.pbm", "P1\n2 2\n1111\n");
+    desk.run("dcrun --spool job --mpi=native --oversubscribe -n 2 --split 1x2 --domain grid.pbm false", 1);
+    for ranks in [1, 3] {
+        desk.run(&format!("dcrun --resume job -n {ranks}"), 125).assert_stderr(&["--split"]);
+    }
+}
