@@ -116,7 +116,7 @@ fn a_resumed_array_waits_for_what_it_has_waited_for() {
     site.wait_for_output("squeue -h; cat ran", "1\n");
     site.assert_output("dcctl wait $(dcrun -q --resume 2 --detach) >/dev/null 2>&1; cat ran", "1\n");
     site.assert_output("sacct -nXP -j 3 -o State | sort -u", "CANCELLED\n");
-    site.assert_output("touch ok; dcrun -q --resume 1 --detach; dcctl wait $(dcrun -q --resume 3 --detach) >/dev/null; cat ran", "4\n1\n2\n");
+    site.assert_output("mkdir ok; dcrun -q --resume 1 --detach; dcctl wait $(dcrun -q --resume 3 --detach) >/dev/null; cat ran", "4\n1\n2\n");
 }
 
 #[test]
