@@ -423,7 +423,7 @@ pub struct DcrunArgs {
     pub resume: Option<Option<PathBuf>>,
 
     /// Run again what has failed or is new in this job, or in the latest that was started here
-    #[arg(long, value_name = "JOB", num_args = 0..=1, default_missing_value = "last", help_heading = "Files")]
+    #[arg(long, value_name = "JOB", group = "goes_on", num_args = 0..=1, default_missing_value = "last", help_heading = "Files")]
     pub rerun: Option<OsString>,
 
     /// In a rerun, keep nothing of the earlier job
@@ -434,7 +434,7 @@ pub struct DcrunArgs {
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "rerun", help_heading = "Files")]
     pub export: Vec<String>,
 
-    /// Go on with a job although the kernel, the domain or the arguments have changed
+    /// Keep a job's earlier work although its program, input or arguments have changed
     #[arg(long, requires = "goes_on", help_heading = "Files")]
     pub force: bool,
 

@@ -29,6 +29,7 @@ pub mod pty;
 pub mod recipe;
 pub mod request;
 pub mod rerun;
+pub mod reuse;
 pub mod script_step;
 pub mod signals;
 mod slurm_job;

@@ -46,6 +46,10 @@ options! {
         /// Whether subtasks without cells stand for rows whose results are in `rows_file`. Earlier releases refuse this
         /// section, where they would merge without those results.
         has_kept_rows: bool = false, section 0x99 "kept-rows" StoredFormat;
+        /// The state of the files that the arguments name when the latest run began, as JSON. Only dcrun reads it.
+        sources: Vec<u8> = Vec::<u8>::new(), section 0x8018 "sources" StoredFormat;
+        /// Whether `--split` has given the size of the blocks, so that no resume may cut others.
+        has_tiles: bool = false, section 0x8019 "has-tiles" StoredFormat;
         /// Cores of a subtask, unless its line in the list sets another number.
         cores: u32 = 1;
         /// Counted resources of each rank.

@@ -8,6 +8,7 @@ use dc_model::job::{Array, JobRecord, JobSubtasks, OutputOpenMode};
 use dc_model::syntax::pattern::FilePattern;
 use dc_sys::hash::{identify_bytes, identify_file};
 use dcrun_run::rerun::{Recording, RerunOptions, RerunOrder, row_key};
+use dcrun_run::reuse::note_sources;
 use std::path::Path;
 
 /// Changes the saved command line and the script's own options, if this process is a rerun.
@@ -61,6 +62,8 @@ pub(super) fn record_script(
         recording.add_piped_script(&script.text);
     }
     if let Some(array) = record.options.array.clone() {
+        note_sources(record, &[], request.resource_request.waits != Default::default());
+        recording.add_sources(record, &[]);
         recording.add_programs_in(&script.text, &record.cwd);
         let task_file = cli.options.array.as_deref().and_then(super::array::task_file);
         if let Some(path) = task_file.filter(|path| path.is_file()) {
@@ -68,7 +71,7 @@ pub(super) fn record_script(
         }
         if task_file.is_none() && !recording.is_rerun() {
             recording.add_plain_tasks();
-        } else if !leave_out_done_tasks(&mut recording, record, &array, script)? {
+        } else if !leave_out_done_tasks(&mut recording, record, &array)? {
             return Ok(RecordedScript::AllTasksAreDone);
         }
     }
@@ -81,14 +84,9 @@ fn leave_out_done_tasks(
     recording: &mut Recording,
     record: &mut JobRecord,
     array: &Array,
-    script: &BatchScript,
 ) -> Result<bool, CliError> {
     let patterns =
         Vec::from_iter(record.options.streams.file_patterns().filter(|pattern| !pattern.is_per_job()));
-    if patterns.iter().any(FilePattern::is_per_array_task) {
-        recording.add_numbered_files();
-    }
-    recording.add_code(&script.text);
     let mut rows = Vec::new();
     for (index, task) in array.indices().zip(record.subtasks.iter()) {
         let key = if task.args.is_empty() { index.into() } else { row_key(task.args.iter()) };
@@ -98,7 +96,7 @@ fn leave_out_done_tasks(
     if record.subtasks.iter().any(|task| !task.args.is_empty()) {
         recording.check_restart_files(record, &rows)?;
     }
-    let are_kept = recording.add_rows(&rows, "task")?;
+    let are_kept = recording.add_rows(record, &rows, "task")?;
     if !are_kept.contains(&true) {
         return Ok(true);
     }

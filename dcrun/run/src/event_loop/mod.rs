@@ -19,7 +19,7 @@ use super::items::ItemPumpHandle;
 use super::merge::MergeOutcome;
 use super::notify::NotifyCommand;
 use super::prepare::learned::KernelTimingStore;
-use super::prepare::{JobSetupError, PreparedJob, ProcessEnv, is_stdin_missed};
+use super::prepare::{JobSetupError, PreparedJob, ProcessEnv};
 use super::request::{RunOptions, Verbosity};
 use super::ui::console::EventSink;
 use super::ui::reporter::{Reporter, ReporterMessage};
@@ -161,7 +161,6 @@ pub(crate) fn run_job_to_end<B: Backend>(
     let records_usage = log.is_some() && id.is_none();
     let usage_recorder = if records_usage { Some(UsageRecorder::new(&record, slots, at)) } else { None };
     let notify = NotifyCommand::new(&run_options, &record, id);
-    let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
     let stdin = (inputs.stdin, stdin_buffer_bytes);
     let predicted_ns = prediction.predicted_ns;
     let parts = reporter::ReporterSetup {
@@ -184,16 +183,10 @@ pub(crate) fn run_job_to_end<B: Backend>(
     let mut backend =
         Reporter::start(parts).and_then(with_items).map_err(JobSetupError::system("begin the run"))?;
 
-    let again = backend.resume_command();
     let reporter = backend.reporter();
     prediction.plan.iter().for_each(|plan| reporter.report_plan(plan));
     reporter
         .report_job_start(&spool.to_string_lossy(), at_scheduler.as_ref().map(|(id, place)| (*id, &**place)));
-    if is_stdin_missed {
-        reporter.print(format!(
-            "the job's standard input was a pipe, which is gone: ranks find it empty; give it again with {again} < FILE"
-        ));
-    }
 
     let mut run = RunLoop {
         backend,

@@ -4,12 +4,14 @@
 use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, generate_job_uuid};
 use super::files::outputs::submission_time_ns;
 use super::files::{broadcast, stdin};
+use super::resume::earlier_work::EarlierWork;
 use super::resume::{
     ResumeOutcome, ResumeOverrides, apply_run_options, check_domain_unchanged, has_costs, open_and_lock_job,
     prepare_resumed_run, replay_job,
 };
 use super::{ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction};
 use crate::request::{NewJobRequest, RunOptions};
+use crate::reuse::RunEnd;
 use crate::script_step::tmpdir::follow_tmpdir;
 use dc_client::report::JobReportBuilder;
 use dc_job::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec, SubtaskPhase};
@@ -181,8 +183,8 @@ pub(crate) fn resume_from_directory(
     run_options: &mut RunOptions,
     at: &ProcessEnv,
 ) -> Result<ResumeOutcome<PreparedClusterJob>, JobSetupError> {
-    let (ResumedSpool { spool, job: record, replay }, on_other_ranks) =
-        open_and_lock_job(directory, changes.merges, run_options, at)?;
+    let (ResumedSpool { spool, job: record, replay }, to_store) =
+        open_and_lock_job(directory, changes, run_options, at)?;
     let mut job = replay_job(cluster_job_spec(&record), &record, &replay, &spool)?;
     let phase = job.durable().phase;
     if phase == JobPhase::Ended(exit::OK) && changes.merges.is_empty() {
@@ -190,14 +192,11 @@ pub(crate) fn resume_from_directory(
     }
     let files = broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
     let account = super::resume::past_runs::report_builder_from_journal(&record, &replay);
-    let prepared =
-        prepare_next_run(record, account, job.durable(), changes, (nodes, request), run_options, at)?;
+    let prepared = prepare_next_run(record, account, job.durable(), (nodes, request), run_options, at)?;
     // After the end of a run the journal has all attempts.
     let is_complete = matches!(phase, JobPhase::Ended(_));
     let used = if is_complete { Vec::new() } else { used_attempts(spool.dir()).map_err(SpoolError::File)? };
-    if let Some(changed) = &on_other_ranks {
-        spool.replace_record(changed)?;
-    }
+    spool.replace_record(&to_store)?;
     let (mut writer, mut actions) = (spool.start_next_epoch(&replay)?, Vec::new());
     let state = job.hand_over(&used, &mut actions);
     let records: Vec<(u64, Record)> = actions
@@ -215,7 +214,7 @@ pub(crate) fn resume_from_directory(
 
 /// Prepares the next run of a job from the record and state that the scheduler kept. The nodes already have its files.
 pub(crate) fn resume_from_scheduler_state(
-    (mut record, mut state): (JobRecord, DurableJobState),
+    (mut record, mut state, end): (JobRecord, DurableJobState, RunEnd),
     changes: ResumeOverrides<'_>,
     (nodes, request): (&[NodeRow], &NodeRequest),
     run_options: &mut RunOptions,
@@ -232,12 +231,12 @@ pub(crate) fn resume_from_scheduler_state(
     let earlier_env = record.env.clone();
     apply_run_options(&mut record, changes.merges, run_options, at)?;
     if is_script {
-        record.env = earlier_env;
-    } else if has_results && run_options.continues_in_rerun {
-        super::resume::finished_subtasks::check_finished_subtasks(&record, &earlier_env)?;
+        record.env.clone_from(&earlier_env);
     }
+    let work = EarlierWork { state: &state, end, env: &earlier_env, saved: None };
+    crate::signals::with_signals_unblocked(|| work.check(&mut record, changes.force, run_options, at))?;
     let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
-    let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
+    let prepared = prepare_next_run(record, account, &state, (nodes, request), run_options, at)?;
     let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();
     Ok(PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files: Vec::new() })
 }
@@ -290,13 +289,12 @@ fn prepare_next_run(
     record: JobRecord,
     account: JobReportBuilder,
     state: &DurableJobState,
-    changes: ResumeOverrides<'_>,
     (nodes, request): (&[NodeRow], &NodeRequest),
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedJob, JobSetupError> {
     let cores = ClusterOffer::new(nodes, request)?.prediction_cores(&record, request);
-    let mut prepared = prepare_resumed_run(record, account, (state, &cores), changes.force, run_options, at)?;
+    let mut prepared = prepare_resumed_run(record, account, (state, &cores), run_options, at)?;
     prepared.inputs.stdin = stdin::relay_for_cluster(prepared.inputs.stdin)?;
     Ok(prepared)
 }

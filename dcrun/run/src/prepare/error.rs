@@ -43,8 +43,11 @@ pub enum JobSetupError {
     /// An option given with a resume does not fit the existing job.
     #[error(transparent)]
     Request(RequestError),
-    #[error("{0}: start the job anew, or give --force to go on all the same")]
-    OutdatedMap(String),
+    #[error("{0}: --force resumes all the same, and --rerun makes a new job")]
+    Outdated(super::resume::earlier_work::OutdatedWork),
+    /// Nobody can give an option to the step of a requeued script, which starts over.
+    #[error(transparent)]
+    OutdatedStep(super::resume::earlier_work::OutdatedWork),
     /// An option about measured cost or the shape of blocks cannot be followed.
     #[error("{0}")]
     Cost(String),
@@ -204,21 +207,8 @@ pub enum JobSetupError {
     /// The job to resume belongs to another user.
     #[error("{} is a job of user {}: only that user can resume it", escaped(dir), escaped(owner))]
     NotOwner { dir: PathBuf, owner: String },
-    /// The kernel has changed since the job was started.
-    #[error(
-        "the program {} has changed since the job was started: results could be inconsistent; --force resumes anyway, and --rerun makes a new job",
-        escaped(path)
-    )]
-    KernelChanged { path: PathBuf },
     #[error("its finished subtasks have worked in the TMPDIR of the script's earlier run, which is gone")]
     ResultsInOldTmpdir,
-    #[error(
-        "the output of its finished subtasks went into a pipe, or a file that the script has emptied; \
-         with -o, --merge or >> it would resume"
-    )]
-    OutputOfEarlierRun,
-    #[error("its finished subtasks had another value of ${name}")]
-    VariableChanged { name: String },
     #[error(
         "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
          the directory to start this one",

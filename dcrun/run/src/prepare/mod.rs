@@ -23,7 +23,6 @@ pub(crate) use draft::find_kernel;
 pub(crate) use error::JobSetupError;
 pub(crate) use files::directories::{cache_directory, default_job_directory, state_directory};
 pub use files::overwrites::{CommandFiles, check_overwrites};
-pub(crate) use files::stdin::is_stdin_missed;
 pub(crate) use mpi::gather::GatherProgram;
 pub(crate) use mpi::{find_mpmd_programs, parse_mpi_timeout};
 pub(crate) use new::{PlannedJob, new, plan_without_running};
@@ -34,7 +33,7 @@ pub(crate) use resources::small_pool::share_idle_cores;
 pub(crate) use restart_files::recipe_options;
 pub(crate) use resume::past_runs::read_job_report_data;
 pub(crate) use resume::same_job::check_same_job;
-pub(crate) use resume::{ResumeOutcome, ResumeOverrides, resume};
+pub(crate) use resume::{ResumeOutcome, ResumeOverrides, end_of_run, resume};
 
 use super::request::{RunOptions, Verbosity};
 use dc_client::report::JobReportBuilder;

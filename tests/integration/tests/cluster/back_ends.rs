@@ -192,10 +192,10 @@ scenarios! {
     broadcast_files_outlast_a_run_and_their_original on ALL, r#"
         echo first >data
         again() { run --continue job --bcast data -n 1 sh -c 'cat $DC_BCAST_DIR/data; test -e fixed'; }
-        again; touch fixed; echo second >data; again; ls -d job 2>/dev/null
+        again; touch fixed; echo second >data; again; run --continue job; ls -d job 2>/dev/null
         run --bcast data -n 1 sh -c 'cat $DC_BCAST_DIR/data'
         run --bcast absent -n 1 true; said 'absent'"#
-        => "first; status 1; first; status 0; second; status 0; status 125; 1";
+        => "first; status 1; status 125; first; status 0; second; status 0; status 125; 1";
 
     a_ranks_time_counts_once_for_its_subtasks on ALL, r#"
         run --mpi=native --oversubscribe -n 1 --domain m.pbm --split 8 sh -c 'sleep 0.2 <$DC_SUBTASK_FILE'; field report done"#

@@ -159,12 +159,6 @@ fn replacement_stdin(options: &JobOptions) -> Option<OriginalStdin> {
     Some(detect_original_stdin(options)).filter(|found| *found != OriginalStdin::Nothing)
 }
 
-/// Whether a job whose input came through a pipe is resumed without one.
-#[must_use]
-pub(crate) fn is_stdin_missed(record: &JobRecord, source: &StdinSource) -> bool {
-    record.options.streams.original_stdin == OriginalStdin::Stream && *source == StdinSource::Null
-}
-
 /// Checks before anything runs that the ranks' stdin file can be read, if its name has no `%` placeholders.
 fn check_stdin_file(record: &JobRecord, pattern: &[u8]) -> Result<(), JobSetupError> {
     if pattern.contains(&b'%') {

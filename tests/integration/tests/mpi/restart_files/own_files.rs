@@ -448,7 +448,7 @@ fn a_new_job_is_refused_a_cut_save_and_a_continued_one_is_told_of_its_directory(
     let copy = TestDir::new();
     fs::rename(test_dir.path("job"), copy.path("job")).unwrap();
     let in_copy = copy.dcrun(line).run();
-    let _ = in_copy.assert_stderr(&["where it began, and not here"]);
+    let _ = in_copy.assert_status(125).assert_stderr(&["another working directory"]);
 }
 
 #[test]

@@ -225,10 +225,24 @@ fn a_step_with_another_named_variable_or_piped_input_is_not_skipped() {
     assert_eq!(site.accounting(&job, "state"), "completed");
     assert_eq!(
         site.lines("ran").join(" "),
-        "variable0 pipe0 output same edited0 made1 made2 variable1 pipe1 output made3"
+        "variable0 pipe0 output same edited0 made1 made2 variable1 pipe1 output same edited1 made3"
     );
-    assert!(output(&site).contains("its program has changed since"), "{}", output(&site));
-    assert!(output(&site).contains("its standard output is not written again"), "{}", output(&site));
+    assert!(output(&site).contains("runs again: its program has changed"), "{}", output(&site));
+    assert!(site.lines("copy") == ["same"], "{}", output(&site));
+}
+
+#[test]
+fn a_step_is_not_skipped_if_its_input_has_changed_or_its_output_is_gone() {
+    let site = start(1);
+    let steps = r#"echo ${SLURM_RESTART_COUNT:-0} >new; echo same >old; rm -f gone.*
+        dcrun --skip-if-done -n 1 sh -c 'cat $0 >>ran' new
+        dcrun --skip-if-done -n 1 sh -c 'cat $0 >>ran; date +%N >$1' old made; echo later >>made
+        dcrun --skip-if-done -n 1 -o gone.%T echo file
+        dcrun --skip-if-done -n 1 echo pipe | cat >piped"#;
+    let job = sbatch(&site, "", &format!("{steps}\n{REQUEUE_ONCE}"));
+    assert_eq!(site.accounting(&job, "state"), "completed");
+    let files = ["ran", "gone.0", "piped"].map(|name| site.lines(name).join(" "));
+    assert_eq!(files, ["0 same 1", "file", "pipe"], "{}", output(&site));
 }
 
 #[test]
@@ -546,19 +560,20 @@ fn a_sweep_starts_over_if_its_finished_rows_do_not_count() {
     fs::write(site.0.path("rows.csv"), "x\n1\n2\n3\n").unwrap();
     let resumed = "1 2 3 3";
     let repeated = "1 2 3 1 2 3";
+    let merge = "--result stdout --merge concat:res$NAME";
     let cases = [
-        ("", ">res$NAME", repeated, "starts anew: the output of its finished subtasks"),
-        ("", "| cat >res$NAME", repeated, "starts anew: the output of its finished subtasks"),
-        ("", ">>res$NAME", resumed, "goes on from"),
-        ("export SEED=$$", ">>res$NAME", resumed, "variables have changed since: SEED\n"),
-        ("export SEED=$$; rm -f res$NAME", "'$SEED' >>res$NAME", repeated, "another value of $SEED"),
+        ("", "", ">res$NAME", repeated, "starts anew: dc does not have the results"),
+        ("rm -f res$NAME", "", ">>res$NAME", repeated, "starts anew: dc does not have the results"),
+        ("echo same >in", merge, "in", resumed, "goes on from"),
+        ("echo $$ >in", merge, "--in=in", repeated, "/in has changed"),
+        ("export SEED=$$", merge, "", repeated, "another value of $SEED"),
     ];
     // The steps of a script go through the scheduler, and those of a plain task run on its own cores.
     for (kind, options) in ["-N 1", "-a 1"].into_iter().enumerate() {
-        for (case, (before, after, rows, message)) in cases.into_iter().enumerate() {
+        for (case, (before, merge, after, rows, message)) in cases.into_iter().enumerate() {
             let name = format!("{kind}-{case}");
             let job = "${DC_ARRAY_JOB_ID:-$DC_JOB_ID}${DC_ARRAY_TASK_ID:+_$DC_ARRAY_TASK_ID}";
-            let step = "dcrun -n 1 --subtasks rows.csv ./row {x}";
+            let step = format!("dcrun -n 1 {merge} --subtasks rows.csv ./row {{x}}");
             fs::write(site.0.path("out"), "").unwrap();
             let script = format!("export NAME={name} JOB={job}\n{before}\n{step} {after}");
             sbatch(&site, &format!("-W {options}"), &script);
@@ -571,19 +586,16 @@ fn a_sweep_starts_over_if_its_finished_rows_do_not_count() {
 }
 
 #[test]
-fn a_resumed_sweep_warns_that_its_scripts_log_lacks_rows() {
+fn a_continued_sweep_fails_if_its_scripts_log_has_lost_rows() {
     let site = start(1);
     write_script(&site, "row", ROW_KERNEL);
     fs::write(site.0.path("rows.csv"), "x\n1\n2\n3\n").unwrap();
-    let cases = [
-        ("plain", "", ""),
-        ("continued", "--continue sweep", ""),
-        ("saving", "--checkpoint-files saved.%T", ">log"),
-    ];
-    for (name, options, redirection) in cases {
-        let step = format!("dcrun -q {options} -n 1 --subtasks rows.csv ./row {{x}} {redirection}");
-        sbatch(&site, "-W --open-mode=truncate", &format!("export NAME={name} JOB=$DC_JOB_ID\n{step}"));
-        assert_eq!(site.lines(&format!("ran{name}")).join(" "), "1 2 3 3");
-        assert!(output(&site).contains("had finished is not printed again"), "{name}: {}", output(&site));
+    for (mode, state, rows) in [("append", "completed", "1 2 3 3"), ("truncate", "failed", "1 2 3")] {
+        let step = format!("dcrun -q --continue {mode} -n 1 --subtasks rows.csv ./row {{x}}");
+        let script = format!("export NAME={mode} JOB=$DC_JOB_ID; echo header\n{step}");
+        let job = sbatch(&site, &format!("--open-mode={mode}"), &script);
+        assert_eq!(site.accounting(&job, "state"), state, "{}", output(&site));
+        assert_eq!(site.lines(&format!("ran{mode}")).join(" "), rows);
     }
+    assert!(output(&site).contains("--open-mode=append"), "{}", output(&site));
 }
