@@ -104,14 +104,6 @@ impl<B: Backend> RunLoop<B> {
         let advised_options = reporter.print_final_report(status, self.log.as_ref());
         report_saved_times(reporter, &saved);
         reporter.emit_end_event(status, is_kept);
-        if advice.is_some()
-            && self.is_resumable
-            && cut.is_none()
-            && reporter.record.options.failure.protects_files
-            && !reporter.record.options.failure.has_restart_files
-        {
-            reporter.print(crate::ui::show::failure::RESUME_OVERWRITES_WARNING);
-        }
         if cut.is_some() {
             // The console may wait for a reader.
             messages::print_message_if_writable("not all output was read, and the rest is lost");

@@ -37,7 +37,7 @@ pub enum Change {
     NoPipe,
     #[error("{} has lost the output of finished subtasks", escaped(.0))]
     OutputGone(PathBuf),
-    #[error("the file of > would lack the output of the finished subtasks, which >> and --merge keep")]
+    #[error("the file of > would lack what the job has printed so far, which >> and --merge keep")]
     OutputEmptied,
     #[error("the script's output has lost that of the finished subtasks, which --open-mode=append keeps")]
     LogEmptied,
@@ -137,6 +137,11 @@ impl<'a> SourceCheck<'a> {
             false => Some(Change::OutputEmptied),
             true => is_requeued.then_some(Change::LogEmptied),
         }
+    }
+
+    /// Like [`Self::lost_stdout`], for subtasks that go on from checkpoints. A new file is taken for the log of this run.
+    pub(crate) fn overwritten_stdout(&self, output: Option<OutputFile>) -> Option<Change> {
+        self.lost_stdout(output.filter(|file| Some(file.inode) == self.earlier.output_inode), false)
     }
 
     /// The sources for the run that begins, with what the earlier one has shown.

@@ -9,6 +9,8 @@ use std::sync::LazyLock;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct OutputFile {
+    #[serde(default)]
+    pub(super) inode: u64,
     pub(super) len: u64,
     pub(super) modified_ns: u64,
     /// Whether it was opened as by `>>`, as the log of a batch script is too.
@@ -30,6 +32,7 @@ impl OutputFile {
         }
         let flags = OFlag::from_bits_truncate(fcntl(io::stdout(), FcntlArg::F_GETFL).ok()?);
         Some(Self {
+            inode: output.st_ino,
             len: output.st_size.try_into().ok()?,
             modified_ns: time_ns(output.st_mtime, output.st_mtime_nsec),
             is_appended: flags.contains(OFlag::O_APPEND),

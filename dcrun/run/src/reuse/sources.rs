@@ -93,8 +93,9 @@ pub(crate) struct Sources {
     /// Whether the job may name further files.
     pub(super) has_more: bool,
     pub(super) pipe: Option<PipedInput>,
-    /// The length of the file on standard output.
+    /// The length and the inode of the file on standard output.
     pub(super) output_bytes: u64,
+    pub(super) output_inode: Option<u64>,
 }
 
 /// Notes the sources of a new job in its record. `sent` are the files of `--bcast`. A job that `waits` for others may get
@@ -117,6 +118,7 @@ impl Sources {
             began_ns: clock_ns(ClockId::CLOCK_REALTIME_COARSE),
             has_more: record.subtasks.len() as usize > NOTED_SUBTASKS_MAX,
             output_bytes: OutputFile::at_start().map_or(0, |file| file.len),
+            output_inode: OutputFile::at_start().map(|file| file.inode),
             ..Self::default()
         };
         let first = (0..).zip(record.subtasks.iter()).take(NOTED_SUBTASKS_MAX);

@@ -27,6 +27,8 @@ pub enum OutdatedWork {
         "dc does not have the results of its finished subtasks; with --merge or --continue it would resume"
     )]
     ResultsElsewhere,
+    #[error("its MPI program has no checkpoint of dc, and would start from its beginning over its own files")]
+    OwnFiles,
 }
 
 /// What a job's earlier runs have left.
@@ -100,6 +102,10 @@ impl EarlierWork<'_> {
         if record.options.array.is_none() && record.submitted_script().is_some() {
             return Ok(Vec::new());
         }
+        // A repeated command line starts its program anew under any launcher.
+        if !run_options.continues && !run_options.continues_in_rerun && self.would_overwrite_files(record) {
+            return Err(OutdatedWork::OwnFiles);
+        }
         let mut has_work = record.options.items.is_some();
         let mut keeps_finished = false;
         let mut outdated = Vec::new();
@@ -149,12 +155,27 @@ impl EarlierWork<'_> {
             if let Some(change) = sources.lost_stdout(OutputFile::at_start(), is_script_requeued(at)) {
                 return Err(change.into());
             }
+        } else if has_work && let Some(change) = sources.overwritten_stdout(OutputFile::at_start()) {
+            return Err(change.into());
         }
         if let Some(change) = first_change.filter(|_| run_options.verbosity > Verbosity::Quiet) {
             let count = dc_model::format::count_with_noun(outdated.len() as u64, "subtask", "subtasks");
             crate::messages::print_message(&format!("{change}: the work of {count} is done again"));
         }
         Ok(outdated)
+    }
+
+    /// Whether an MPI program that knows nothing of dc has run, and has not finished.
+    fn would_overwrite_files(&self, record: &JobRecord) -> bool {
+        let failure = &record.options.failure;
+        let mut entries = self.state.gang.iter().chain(&self.state.subtasks);
+        let has_checkpoints = entries.any(|entry| entry.checkpoints.is_some())
+            || matches!(&self.saved, Some(saved) if !saved.is_empty());
+        let is_interrupted = |entry: &DurableSubtaskState| entry.attempt > Attempt(0) && !is_finished(entry);
+        failure.protects_files
+            && !failure.has_restart_files
+            && !has_checkpoints
+            && self.state.subtasks.iter().any(is_interrupted)
     }
 
     /// Whether a subtask can begin again so that nothing stays of its earlier work, and no other has used that.

@@ -234,21 +234,14 @@ pub(super) fn prepare_resumed_run(
         .transpose()?;
     let domain = with_signals_unblocked(|| check_domain_unchanged(&record, true))?;
     let input = stdin::rank_stdin_source(&record, true)?;
-    let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
-    let failure = &record.options.failure;
-    let may_overwrite = failure.protects_files && !failure.has_restart_files && !has_checkpoints;
     crate::rerun::save_renewed_sources(&record);
-    let mut warnings = Vec::new();
-    if may_overwrite {
-        warnings.push(crate::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned());
-    }
     Ok(PreparedJob {
         recording: None,
         inputs: build_run_inputs(&record, run_options, launcher.as_ref(), input),
         prediction: RunPrediction::for_resumed_job(&record, state, cores, at),
         has_costs: has_costs(&record),
         stdin_buffer_bytes: stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
-        warnings,
+        warnings: Vec::new(),
         record,
         domain,
         account,

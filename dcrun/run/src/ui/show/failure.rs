@@ -179,10 +179,6 @@ fn describe_next_step(then: AfterFailure) -> String {
     }
 }
 
-/// The warning that resuming a job whose files are protected from restarts may overwrite them.
-pub(crate) const RESUME_OVERWRITES_WARNING: &str =
-    "without checkpoints of dc a resume runs the program from its start, which may overwrite its files";
-
 /// Returns a note that an exit status comes from the program, if it is one that dcrun also uses itself (124 to 127).
 #[must_use]
 pub(crate) fn program_status_note(status: u8) -> Option<String> {

@@ -75,6 +75,22 @@ fn mpi_job_that_only_hands_over_a_result_or_has_printed_is_not_restarted() {
 }
 
 #[test]
+fn resume_from_the_beginning_needs_force() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
+    let _ =
+        test_dir.dcrun("-n 2 --oversubscribe --spool job ./unaware dies date>state").run().assert_status(137);
+    let _ = test_dir
+        .dcrun("--resume job")
+        .run()
+        .assert_status(125)
+        .assert_stderr_line(&["its own files", "--force"]);
+    assert_eq!(
+        test_dir.dcrun("--resume job --force").run().assert_status(0).stdout_text(),
+        "attempt 2 runs\n"
+    );
+}
+
+#[test]
 fn explicit_option_or_dc_aware_kernel_enables_restarts() {
     let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     // No file shows that this wrapper uses dcspool.

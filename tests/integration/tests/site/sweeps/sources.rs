@@ -130,6 +130,16 @@ fn no_file_is_left_with_less_output() {
 }
 
 #[test]
+fn output_before_a_checkpoint_is_not_overwritten() {
+    let desk = Desk::on_one_machine();
+    let model = "dcspool restore && echo 2 || { echo 1; dcspool save --step 1 </dev/null; exit 1; }";
+    let line = format!("dcrun --restarts 0 --continue job sh -c '{model}'");
+    desk.run(&format!("{line} >all"), 1);
+    desk.run(&format!("{line} >all"), 125).assert_stderr(&["the file of >"]);
+    assert_eq!(desk.output(&format!("{line} >log; cat log")), "2");
+}
+
+#[test]
 fn a_row_gets_its_pipe_again_and_counts_only_for_the_same() {
     let desk = Desk::on_one_machine();
     // The shell has written a here-document before dcrun starts.
