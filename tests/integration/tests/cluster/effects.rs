@@ -219,7 +219,7 @@ fn on_a_cluster_a_run_is_right_or_fails() {
     let Some(cluster) = TestCluster::start("effects", ClusterSpec::new(2, 1).lease_ms(20_000)) else {
         return;
     };
-    compare_runs("effects on a cluster", cluster.net.shared_dir(), true, |work, commands| {
+    compare_runs("effects on a cluster", &cluster.net.shared_dir(), true, |work, commands| {
         let done = cluster.command(0, "sh").arg("-c").arg(commands).dir(work).run();
         (done.code, done.stderr)
     });
