@@ -125,9 +125,11 @@ pub(crate) fn merge_part(subtasks: &JobSubtasks, id: SubtaskId, entry: &DurableS
 }
 
 /// Whether what a subtask prints becomes its result if it commits none.
-pub(crate) fn takes_printed_output(options: &JobOptions) -> bool {
+pub(crate) fn takes_printed_output(options: &JobOptions, commits_results: bool) -> bool {
     let takes_text = |merge: &MergeTarget| match merge.kind {
         MergeKind::Table => true,
+        // Unlike a table, the merged file would not show that a result is missing.
+        MergeKind::Concat if commits_results => false,
         // Every line would be on dcrun's output twice.
         MergeKind::Concat => merge.path != Path::new("/dev/stdout") || options.streams.stdout.is_some(),
         _ => false,

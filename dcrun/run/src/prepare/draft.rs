@@ -199,7 +199,7 @@ impl JobDraft {
         }
         row_files::check_columns_are_known(&record)?;
         super::slips::check_command(&job, &record, run_options)?;
-        take_output_as_result(&mut record);
+        take_output_as_result(&mut record, mpi.commits_results);
         container::mount_job_files(&mut record, &job, at);
         let cores = &mut || match &mut site {
             ExecutionSite::Local(machine) => Ok(machine.topology()?.cores.len() as u32),
@@ -436,9 +436,9 @@ fn job_record_options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>)
 }
 
 /// Lets a program that only prints deliver its result.
-fn take_output_as_result(record: &mut JobRecord) {
+fn take_output_as_result(record: &mut JobRecord, commits_results: bool) {
     let options = &mut record.options;
-    options.node.output_is_result = crate::merge::takes_printed_output(options);
+    options.node.output_is_result = crate::merge::takes_printed_output(options, commits_results);
     // Output that is copied goes through a pipe, for which Python would hold its lines back.
     let is_set = record.env.iter().any(|variable| variable.starts_with(b"PYTHONUNBUFFERED="));
     if options.node.output_is_result && options.node.output_is_terminal && !is_set {

@@ -115,7 +115,7 @@ fn job_report_is_printed_and_can_be_reprinted() {
     let test_dir = TestDir::new();
     write_list(&test_dir);
     let done = test_dir
-        .dcrun("--subtasks list -n 2 --keep --spool job --json=events")
+        .dcrun("--subtasks list -n 2 --restarts 1 --keep --spool job --json=events")
         .env("FAILS", "2")
         .arg(fixture("spin"))
         .run()

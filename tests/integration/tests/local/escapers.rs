@@ -80,7 +80,7 @@ fn start_round(end: RankEndCause, group: &str) -> EscapeRound {
     let file = file.canonicalize().unwrap();
     let how = if end == RankEndCause::RankEnds { "end" } else { "hang" };
     let ranks = KINDS.split(' ').count();
-    let ask = test_dir.dcrun(&format!("-n {ranks} --oversubscribe --spool job --"));
+    let ask = test_dir.dcrun(&format!("-n {ranks} --oversubscribe --restarts 1 --spool job --"));
     let grace = if end == RankEndCause::RankEnds { "2" } else { "0.2" };
     let ask = ask.env("DC_CGROUP", group).env("DC_GRACE", grace).arg(&file).args(how).args(KINDS);
     let run = ask.start();

@@ -152,12 +152,12 @@ fn readers_of_a_ranks_pipes_finish() {
 }
 
 #[test]
-fn only_a_killed_reader_of_a_pipe_is_reported() {
+fn only_a_killed_reader_of_a_pipe_fails_the_job() {
     let test_dir = TestDir::new();
     let run =
         |script| mpiexec(&test_dir, "-n 1 bash -c").arg(script).run_with_stdin(b"input").assert_status(0);
-    assert_eq!(run("sleep 600 <&0 &").stderr_text(), "");
-    assert_eq!(run("mkfifo up; { x=$(echo >up; sleep 600); } & read <up").stderr_text(), "");
+    run("sleep 600 <&0 &").assert_stderr_line(&["left 1 process behind"]);
+    run("mkfifo up; { x=$(echo >up; sleep 600); } & read <up").assert_stderr_line(&["behind", "killed"]);
     let stuck = mpiexec(&test_dir, "-n 1 bash -c").arg("echo lost > >(sleep 600)").env("DC_GRACE", "1");
     stuck.run().assert_status(125).assert_stderr_line(&["killed", "sleep"]);
     test_dir.assert_no_processes();

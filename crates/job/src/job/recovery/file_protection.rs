@@ -3,7 +3,7 @@
 //! docs/design/job-states.md has the table.
 
 use crate::job::handlers::{JobAttemptEnd, SIGTERM};
-use crate::job::{Job, JobAction, JobPhase, SubtaskPhase};
+use crate::job::{DurableJobState, Job, JobAction, JobPhase, SubtaskPhase};
 use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,28 +29,33 @@ pub(crate) struct RerunEvidence {
     refused_subtask: Option<SubtaskId>,
 }
 
+impl RerunEvidence {
+    fn shows_checkpoints(&self, durable: &DurableJobState, subtask: SubtaskId) -> bool {
+        if let Some(gang) = &durable.gang {
+            return gang.checkpoints.is_some() || !self.with_checkpoints.is_empty();
+        }
+        let stored = durable.subtasks.get(subtask.index());
+        matches!(stored, Some(entry) if entry.checkpoints.is_some())
+            || self.with_checkpoints.contains(&subtask)
+    }
+}
+
 impl Job {
     /// Whether an attempt that may have written files would not be run again after it was lost or stopped. Only a node
     /// knows whether a program has restart files, so a job that names some is protected after its own failures alone.
     #[must_use]
     pub fn protects_files(&self) -> bool {
         let failure = &self.spec.options.failure;
-        failure.protects_files && !failure.has_restart_files && !self.uses_checkpoints(SubtaskId(0))
+        failure.protects_files
+            && !failure.has_restart_files
+            && !self.rerun_evidence.shows_checkpoints(&self.durable, SubtaskId(0))
     }
 
     /// Whether a failed attempt of this subtask would be restarted only if its node reports that it has written nothing.
     #[must_use]
     pub fn needs_evidence_for_restart(&self, subtask: SubtaskId) -> bool {
-        self.spec.options.restarts_need_evidence() && !self.uses_checkpoints(subtask)
-    }
-
-    fn uses_checkpoints(&self, subtask: SubtaskId) -> bool {
-        let reported = &self.rerun_evidence.with_checkpoints;
-        if let Some(gang) = &self.durable.gang {
-            return gang.checkpoints.is_some() || !reported.is_empty();
-        }
-        let stored = self.durable.subtasks.get(subtask.index());
-        matches!(stored, Some(entry) if entry.checkpoints.is_some()) || reported.contains(&subtask)
+        self.spec.options.restarts_need_evidence()
+            && !self.rerun_evidence.shows_checkpoints(&self.durable, subtask)
     }
 
     /// The subtask that was not run again, in order to protect its files.

@@ -8,11 +8,11 @@ pub(crate) mod gather;
 mod launcher;
 mod libraries;
 mod programs;
-mod protection;
 mod recognise;
 mod self_contained;
 mod shell_variables;
 mod subtask_lists;
+mod use_of_dc;
 mod wrapped;
 
 use super::{JobSetupError, ProcessEnv, container, kernel};
@@ -199,6 +199,8 @@ pub(crate) struct MpiLaunchDecision {
     cannot_spawn: bool,
     /// Whether the ranks are one MPI job that shows no sign of using dc.
     pub is_unaware_of_dc: bool,
+    /// For a job with `--merge concat:`, whether its program seems to commit results.
+    pub commits_results: bool,
     pub contained: containers::ContainedProgram,
 }
 
@@ -255,7 +257,9 @@ pub(crate) fn decide_job_launch(
         decision.launcher = decide_program_launch(asked, file, at)?.launcher;
     }
     decision.is_unaware_of_dc =
-        decision.launcher.is_some() && protection::is_unaware_of_dc(job, &scripts, paths);
+        decision.launcher.is_some() && use_of_dc::is_unaware_of_dc(job, &scripts, paths);
+    let has_concat = job.options.merges.iter().any(|merge| merge.kind == dc_model::job::MergeKind::Concat);
+    decision.commits_results = has_concat && use_of_dc::commits_results(job, &scripts, paths);
     Ok(decision)
 }
 

@@ -344,7 +344,7 @@ fn several_programs_are_one_job() {
         let dir = test_dir.path("job");
         let failed = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().assert_status(3);
         failed.assert_stderr_line(&["rank 2", "exit status 3"]);
-        let resume = test_dir.dcrun(&format!("--resume {}", dir.display()));
+        let resume = test_dir.dcrun(&format!("--force --resume {}", dir.display()));
         assert_eq!(sorted(&resume.run().assert_status(0).stdout_text()), wanted, "{mpicc}");
         let _ = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().assert_status(3);
         fs::copy("/bin/true", &atm).unwrap();

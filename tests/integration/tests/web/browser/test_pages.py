@@ -52,7 +52,7 @@ class PageTest(unittest.TestCase):
 
 class OneMachine(PageTest):
     def test_a_killed_rank_recovers(self) -> None:
-        dcrun = start(self.stack, *TWO_TILES, "--continue", "killed", "--keep", "sh", "-c", WAIT_FOR_GO)
+        dcrun = start(self.stack, *TWO_TILES, "--restarts=1", "--continue", "killed", "--keep", "sh", "-c", WAIT_FOR_GO)
         pid = int(until("the rank", Path("pid.1.1").read_text))
         browser.open(start_dcweb(self.stack, "killed")[1])
         browser.shows(MAP, "computing 2", "completed 0")

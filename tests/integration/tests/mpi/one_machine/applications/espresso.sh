@@ -15,6 +15,6 @@ dcrun --recipe qe --continue job pw.x -in si.in >si.out 2>out </dev/null &
 await grep -q 'iteration #  3' si.out
 kill -TERM $!
 wait $! && fail "a stopped job is a success"
-dcrun --recipe qe --continue job pw.x -in si.in >si.out 2>out || fail "the job does not go on"
-! grep -q 'iteration #  1 ' si.out || fail "the run has begun again"
+dcrun --recipe qe --continue job pw.x -in si.in >>si.out 2>out || fail "the job does not go on"
+[ "$(grep -c 'iteration #  1 ' si.out)" = 1 ] || fail "the run has begun again"
 [ "$("$inputs" result qe)" = "$energy" ] || fail "the energy differs"

@@ -1,5 +1,5 @@
-//! Whether an MPI job shows no sign of using dc. Such a program would overwrite its own restart files if it began again,
-//! so it is not even restarted after a lost node. A use of checkpoints that no file shows is noticed when it runs.
+//! The signs in a program's files that it uses dc. They never make dc repeat or accept anything that it otherwise would
+//! not, except that an MPI job with such signs runs again after a lost node, as other jobs do.
 
 use super::elf::{first_defined_function, read_link_info};
 use super::wrapped::{self, ProgramSearchPaths};
@@ -14,7 +14,8 @@ const DC_LIBRARY_FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_resul
 /// Python module.
 const CHECKPOINT_WORDS: [&str; 3] = ["save", "restore", "import"];
 
-/// `scripts` are the kernel's file and that of the program it is given.
+/// Whether an MPI job shows no sign of dc's checkpoints or library, so that it would overwrite its own restart files if it
+/// began again. `scripts` are the kernel's file and that of the program it is given.
 pub(super) fn is_unaware_of_dc(
     job: &NewJobRequest,
     scripts: &[&Path],
@@ -30,10 +31,28 @@ pub(super) fn is_unaware_of_dc(
     if has_results && !names_dcspool {
         return false;
     }
+    !runs_dc_library(job, &words, scripts, paths)
+}
+
+/// Whether a program seems to commit its results. What it prints must then not stand in for one that is missing.
+pub(super) fn commits_results(job: &NewJobRequest, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> bool {
+    let words = wrapped::candidate_program_words(&job.kernel, scripts, paths).unwrap_or_default();
+    let mentions = |text: &str| {
+        words.iter().any(|word| word.contains(text)) || wrapped::mentions(&job.kernel, scripts, text)
+    };
+    mentions("dcspool") && mentions("result") || runs_dc_library(job, &words, scripts, paths)
+}
+
+fn runs_dc_library(
+    job: &NewJobRequest,
+    words: &[String],
+    scripts: &[&Path],
+    paths: ProgramSearchPaths<'_>,
+) -> bool {
     let named = words.iter().filter(|word| word.contains('/'));
     let mut named = named.filter_map(|word| wrapped::resolve_program_word(word, scripts, paths));
     let mut programs = scripts.iter().copied().chain(job.other_programs.iter().map(|part| &*part.file));
-    !programs.any(links_dc_library) && !named.any(|file| links_dc_library(&file))
+    programs.any(links_dc_library) || named.any(|file| links_dc_library(&file))
 }
 
 fn links_dc_library(program: &Path) -> bool {
