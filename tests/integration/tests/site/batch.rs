@@ -83,7 +83,7 @@ fn dcrun_in_multi_node_task_uses_its_nodes_and_ends_with_it() {
     assert_eq!(wait_for_job_end(&cluster, &first)["status"], 137);
     assert_eq!(cluster.json_rows("dcqueue", &["-j", &second], "jobs")[0]["state"], "running");
     fs::write(cluster.path("end.2"), "").unwrap();
-    assert_eq!(wait_for_job_end(&cluster, &array)["status"], 0);
+    assert_eq!(wait_for_job_end(&cluster, &array)["status"], 125, "each task has left a step running");
     let books = cluster.json_rows("dcacct", &["-j", &array], "jobs");
     let of_both = books.iter().filter(|row| row["tasks"] == "1" || row["tasks"] == "2");
     let mut nodes: Vec<_> = of_both.flat_map(|row| row["nodelist"].as_str().unwrap().split(',')).collect();

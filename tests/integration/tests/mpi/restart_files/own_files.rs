@@ -55,12 +55,15 @@ fn kills_in_a_row_never_lead_to_older_files() {
 
 #[test]
 fn a_file_that_the_programs_end_has_closed_gives_way_to_the_stored_one() {
+    // A child takes the file over, and is killed once dc has seen it there.
+    let child_dies = "sh -c 'until grep -qs state .dc-saving-* 3>&-; do sleep 0.02 3>&-; done; kill -9 $$' &
+        exec 3>&-; wait; sleep 0.3; exit 137";
     for (lines, end) in [
         (99, "kill -9 $$"),
         (200, "kill -9 $$"),
         (200, "kill -9 $PPID $$"),
         (200, "exit 1"),
-        (200, "sh -c 'kill -9 $$'; exec 3>&-; sleep 0.5; exit 137"),
+        (200, child_dies),
     ] {
         let test_dir = with_program(&format!(
             "[ $DC_ATTEMPT = 1 ] || exec wc -l <state
