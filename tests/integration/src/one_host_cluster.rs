@@ -114,7 +114,8 @@ impl OneHostCluster {
         let list: String = (1..=count).map(|n| format!("s{n} {}\n", n * 100)).collect();
         fs::write(self.path("subtasks"), list).unwrap();
         let kernel = "while [ ! -e go ]; do sleep 0.05; done";
-        let args = ["-n", "2", "-J", name, "--subtasks", "subtasks", "--", "sh", "-c", kernel];
+        let args =
+            ["-n", "2", "--restarts=3", "-J", name, "--subtasks", "subtasks", "--", "sh", "-c", kernel];
         let log = fs::File::create(self.path(name)).unwrap();
         let child = self.command("dcrun", &args).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let id = until("the job", || {

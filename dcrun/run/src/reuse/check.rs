@@ -7,8 +7,9 @@ use super::names::{
     file_of_subtask, output_name_matches, own_names, reads_own_stdin, shared_names, stdin_name,
 };
 use super::pipe::PipedInput;
-use super::sources::{FileState, modified_ns, noted_name, time_ns};
+use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
 use super::{HashedFile, OutputFile, RunEnd, Sources};
+use crate::prepare::step::StdoutKind;
 use dc_model::Subtask;
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_starter::stdio::old_output::epoch_ns;
@@ -37,8 +38,12 @@ pub enum Change {
     NoPipe,
     #[error("{} has lost the output of finished subtasks", escaped(.0))]
     OutputGone(PathBuf),
-    #[error("the file of > would lack what the job has printed so far, which >> and --merge keep")]
+    #[error(
+        "the file of > lacks what the job has printed so far; a job with --merge, or >> in each run, keeps that"
+    )]
     OutputEmptied,
+    #[error("the pipe on standard output would lack that of the finished subtasks, which --merge keeps")]
+    OutputPiped,
     #[error("the script's output has lost that of the finished subtasks, which --open-mode=append keeps")]
     LogEmptied,
 }
@@ -123,19 +128,28 @@ impl<'a> SourceCheck<'a> {
     /// Whether the file on standard output lacks what the finished subtasks have printed. `is_requeued` says that the
     /// enclosing script has run before, so that its log may have been emptied.
     pub(crate) fn lost_stdout(&self, output: Option<OutputFile>, is_requeued: bool) -> Option<Change> {
-        let output = output?;
         let options = &self.record.options;
         let is_in_results = options.streams.result_stdout || options.node.output_is_result;
         if options.streams.stdout.is_some() || options.items.is_some() || is_in_results {
             return None;
         }
+        // Outside a script a pipe may lead to the user's screen, as that of ssh does.
+        let Some(output) = output else {
+            let is_piped = is_requeued && StdoutKind::of_this_process() == StdoutKind::Data;
+            return (is_piped && options.merges.is_empty()).then_some(Change::OutputPiped);
+        };
         let is_only_log = !options.merges.is_empty() && (output.has_stderr || output.is_appended);
         let is_emptied =
             output.modified_ns >= self.earlier.began_ns && output.len <= self.earlier.output_bytes;
         match output.is_appended {
             _ if is_only_log || !is_emptied => None,
             false => Some(Change::OutputEmptied),
-            true => is_requeued.then_some(Change::LogEmptied),
+            true if is_requeued => Some(Change::LogEmptied),
+            // The shell has emptied the file for a resume that was refused.
+            true => {
+                let is_same = Some(output.inode) == self.earlier.output_inode;
+                (is_same && output.modified_ns > self.end.time_ns).then_some(Change::OutputEmptied)
+            }
         }
     }
 
@@ -187,7 +201,7 @@ impl<'a> SourceCheck<'a> {
             };
             self.known.insert(name.clone(), has_changed);
             if has_changed {
-                return Some(Change::File(self.record.cwd.join(name)));
+                return Some(Change::File(locate(self.record, &name)));
             }
         }
         None
@@ -195,7 +209,7 @@ impl<'a> SourceCheck<'a> {
 
     /// A file that is gone has not changed: the program may have consumed it, as gzip does.
     fn has_file_changed(&self, name: &Path, is_stdin: bool) -> bool {
-        let path = self.record.cwd.join(name);
+        let path = locate(self.record, name);
         let Ok(file) = path.metadata() else { return false };
         if !file.is_file() || self.no_inputs.contains(&(file.dev(), file.ino())) || self.is_restart_file(name)
         {

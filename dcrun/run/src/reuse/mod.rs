@@ -10,8 +10,8 @@ mod pipe;
 mod sources;
 
 pub(crate) use check::{Change, SourceCheck};
-pub(crate) use names::{names_in_word, output_name_matches};
+pub(crate) use names::{names_in_arguments, names_in_word, output_name_matches};
 pub(crate) use output::OutputFile;
 pub(crate) use pipe::peek_piped_input;
 pub use sources::note_sources;
-pub(crate) use sources::{HashedFile, RunEnd, Sources, wait_for_file_clock};
+pub(crate) use sources::{HashedFile, RunEnd, Sources, locate, wait_for_file_clock};

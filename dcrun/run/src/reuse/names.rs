@@ -4,6 +4,7 @@ use dc_model::args::SubtaskArgEntry;
 use dc_model::job::{JobRecord, OriginalStdin, StdinOption};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -40,8 +41,14 @@ pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
         }
     }
     let mut names = Vec::new();
-    for part in parts.into_iter().filter(|part| may_be_name(part)) {
-        names.push(PathBuf::from(OsStr::from_bytes(part)));
+    for part in parts {
+        let part = match part.strip_prefix(b"$HOME/") {
+            Some(in_home) => &[b"~/", in_home].concat(),
+            None => part.strip_prefix(b"$PWD/").unwrap_or(part),
+        };
+        if may_be_name(part) {
+            names.push(PathBuf::from(OsStr::from_bytes(part)));
+        }
     }
     names.dedup();
     names
@@ -66,6 +73,19 @@ pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
         None => record.argv.iter().skip(1).cloned().collect(),
     };
     words.iter().flat_map(|word| names_in_word(word)).collect()
+}
+
+/// The names in the arguments of all subtasks.
+pub(crate) fn names_in_arguments(record: &JobRecord) -> BTreeSet<PathBuf> {
+    let mut names = BTreeSet::from_iter(shared_names(record));
+    for subtask in record.subtasks.iter() {
+        for entry in subtask.args.iter() {
+            if let SubtaskArgEntry::Argument(word) = entry.into() {
+                names.extend(names_in_word(word));
+            }
+        }
+    }
+    names
 }
 
 /// The file on a subtask's standard input.
@@ -150,6 +170,8 @@ mod tests {
             ("-ia.dat", "a.dat"),
             ("--in=a.dat,b.dat", "b.dat"),
             ("@list", "list"),
+            ("cat \"$PWD/a.dat\"", "a.dat"),
+            ("cat $HOME/a.dat", "~/a.dat"),
             ("./fit <a.dat|sort", "a.dat"),
             ("cat 'a b.dat' >out", "a b.dat"),
             ("echo >log; cat a.dat", "a.dat"),

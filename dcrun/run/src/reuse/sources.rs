@@ -21,6 +21,7 @@ use std::time::Duration;
 
 const NOTED_NAMES_MAX: usize = 128;
 const NOTED_SUBTASKS_MAX: usize = 128;
+const SYSTEM_DIRECTORIES: [&str; 3] = ["/usr", "/bin", "/sbin"];
 const HASHED_BYTES_MAX: u64 = 4 << 20;
 const FILE_CLOCK_POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// The longest tick of the clock by which Linux dates files.
@@ -130,7 +131,7 @@ impl Sources {
                 sources.has_more = true;
                 break;
             }
-            let path = record.cwd.join(&name);
+            let path = locate(record, &name);
             if !seen.insert(name.clone()) || record.programs.iter().any(|program| program.path == path) {
                 continue;
             }
@@ -193,6 +194,30 @@ impl FileState {
             Self::Present { hash, .. } => *hash != content_hash(path),
         }
     }
+}
+
+/// The file that a shell would take for a name. The system's programs differ between hosts, so they do not count.
+pub(crate) fn locate(record: &JobRecord, name: &Path) -> PathBuf {
+    let variable = |name| env_value(&record.env, name).map(OsStr::from_bytes);
+    if let Ok(in_home) = name.strip_prefix("~")
+        && let Some(home) = variable("HOME")
+    {
+        return Path::new(home).join(in_home);
+    }
+    let path = record.cwd.join(name);
+    let bytes = name.as_os_str().as_bytes();
+    let may_be_command = bytes.first().is_some_and(u8::is_ascii_alphabetic) && !bytes.contains(&b'/');
+    if !may_be_command || path.exists() {
+        return path;
+    }
+    for directory in std::env::split_paths(variable("PATH").unwrap_or_default()) {
+        let is_of_system = SYSTEM_DIRECTORIES.iter().any(|system| directory.starts_with(system));
+        let program = record.cwd.join(directory).join(name);
+        if !is_of_system && program.is_file() {
+            return program;
+        }
+    }
+    path
 }
 
 /// Each run of a script has another name for its TMPDIR.

@@ -62,6 +62,8 @@ struct StepDetails {
     read_files_hash: u64,
     /// The [`output_size`] at the step's end.
     output_size: u64,
+    /// The length of the file of `>>` at the step's end; 0 if the step has added nothing.
+    appended_size: u64,
 }
 
 impl StepDetails {
@@ -70,8 +72,8 @@ impl StepDetails {
         let settings = format_settings(&call.settings);
         let of_first = format_settings(&call.settings_of_first);
         format!(
-            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {}",
-            call.position, self.read_files, self.read_files_hash, self.output_size
+            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {} {}",
+            call.position, self.read_files, self.read_files_hash, self.output_size, self.appended_size
         )
     }
 
@@ -88,7 +90,9 @@ impl StepDetails {
         let read_files = words.next().unwrap_or("0").parse().ok()?;
         let read_files_hash = words.next().unwrap_or("0").parse().ok()?;
         let output_size = words.next().unwrap_or("0").parse().ok()?;
+        let appended_size = words.next().unwrap_or("0").parse().ok()?;
         Some(Self {
+            appended_size,
             call,
             inputs,
             tmpdir,
@@ -122,6 +126,9 @@ pub(crate) struct SkippableStep {
     named_files: Vec<(PathBuf, Option<String>)>,
     /// The pattern of `-o`, with its directory.
     output: Option<PathBuf>,
+    merged_files: Vec<PathBuf>,
+    /// The length of the file of `>>` at the step's start.
+    appended_before: u64,
     temporary_file_count: usize,
     began: Instant,
     /// When dcrun's own `--signal` is due at the earliest.
@@ -184,7 +191,10 @@ pub(crate) fn decide(
         Some(OutputTarget::File(pattern)) => Some(cwd.join(OsStr::from_bytes(pattern))),
         _ => None,
     };
+    let merges = job.iter().flat_map(|job| &job.options.merges).filter(|merge| !merge.kind.is_command());
     let step = Box::new(SkippableStep {
+        merged_files: merges.map(|merge| at.cwd.join(&merge.path)).collect(),
+        appended_before: appended_size(),
         store,
         calls_log,
         command,
@@ -230,6 +240,10 @@ impl SkippableStep {
             Some("its input has changed")
         } else if output_size < done.output_size {
             Some("its file of -o has lost output")
+        } else if self.appended_before < done.appended_size {
+            Some("its file of >> has lost output")
+        } else if !self.merged_files.iter().all(|file| file.exists()) {
+            Some("its merged file is gone")
         } else if self.output.is_none() && is_output_collected() {
             Some("its output goes into a pipe or a file of >; with -o or >> it would be skipped")
         } else {
@@ -287,6 +301,7 @@ impl SkippableStep {
             read_files,
             read_files_hash: self.hash_files(read_files).unwrap_or(0),
             output_size: self.output.as_deref().map_or(0, output_size),
+            appended_size: Some(appended_size()).filter(|size| *size > self.appended_before).unwrap_or(0),
         };
         let step = DoneStep { command: self.command, details: details.to_line() };
         match &self.store {
@@ -362,6 +377,14 @@ fn output_size(pattern: &Path) -> u64 {
         }
     }
     size
+}
+
+/// The length of the file on standard output if the script has opened it by `>>`, and otherwise 0.
+fn appended_size() -> u64 {
+    match nix::sys::stat::fstat(io::stdout()) {
+        Ok(file) if StdoutKind::of_this_process() == StdoutKind::AppendedData => file.st_size.unsigned_abs(),
+        _ => 0,
+    }
 }
 
 /// Whether standard output is a pipe or a file that the shell has emptied, and not the script's log.

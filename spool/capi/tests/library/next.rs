@@ -52,7 +52,7 @@ fn one_process_takes_all_subtasks() {
     assert_eq!(ended.stderr_text().matches("after the loop").count(), 1);
     assert_eq!(fs::read(scratch.path("all")).unwrap(), [50, 40, 30, 20, 10].map(u64::to_le_bytes).concat());
 
-    run(&scratch, "", "-o out.%T ./k").assert_status(0);
+    run(&scratch, "", "-o out.%T --merge concat:all ./k").assert_status(0);
     let own = |subtask: u32| fs::read_to_string(scratch.path(format!("out.{subtask}"))).unwrap();
     assert!(own(3).starts_with("3 3 ") && own(3).lines().count() == 1, "{}", own(3));
     assert!(own(4).contains("after the loop"));
@@ -145,7 +145,7 @@ fn dc_next_works_from_fortran() {
     }
     let scratch = with_kernel("gfortran", &["include/dcspool.f90", "tests/next.f90"]);
     // Fortran buffers what it writes to a file.
-    run(&scratch, "", "-o out.%T ./k").assert_status(0);
+    run(&scratch, "", "-o out.%T --merge concat:all ./k").assert_status(0);
     for subtask in 0..5 {
         let out = fs::read_to_string(scratch.path(format!("out.{subtask}"))).unwrap();
         assert_eq!(out, format!("{subtask} {}\n", subtask + 1));

@@ -4,6 +4,7 @@
 use crate::own_descriptor::resolve_descriptor;
 use crate::prepare::kernel::program;
 use crate::request::{NewJobRequest, RunOptions, SubtaskSource};
+use crate::reuse::{locate, names_in_arguments};
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, SubtaskId};
@@ -31,6 +32,8 @@ pub struct CommandFiles {
     pub reads: Vec<(&'static str, PathBuf)>,
     /// Each with the option that names it.
     pub writes: Vec<(&'static str, PathBuf)>,
+    /// Whether the files that the program's arguments name are its input. After a first run they may be its output.
+    pub reads_arguments: bool,
 }
 
 impl CommandFiles {
@@ -50,7 +53,7 @@ impl CommandFiles {
     }
 
     pub(crate) fn of_new_job(job: &NewJobRequest, run_options: &RunOptions, cwd: &Path) -> Self {
-        let mut files = Self::of_run(run_options, cwd);
+        let mut files = Self { reads_arguments: true, ..Self::of_run(run_options, cwd) };
         let mut read = |role, file: &Path| {
             let file = if file == "-" { Path::new("/dev/stdin") } else { file };
             files.reads.push((role, cwd.join(file)));
@@ -172,15 +175,43 @@ pub fn check_overwrites(record: &JobRecord, mut files: CommandFiles) -> Result<(
     if let StdinOption::File(pattern) = &streams.stdin {
         files_of_pattern(record, pattern).for_each(|path| used.add("the job's standard input", &path));
     }
+    let mut with_content = BTreeMap::new();
+    let mut note_content = |option: &'static str, path: &Path| {
+        if let Ok(file) = path.metadata()
+            && file.is_file()
+            && file.len() > 0
+            && resolve_descriptor(path).is_none()
+        {
+            with_content.insert((file.dev(), file.ino()), (option, path.to_owned()));
+        }
+    };
     for (option, path) in &files.writes {
         used.check_write(option, path)?;
+        note_content(option, path);
         if !path.is_dir() {
             used.add(&format!("the output of {option}"), path);
         }
     }
     // Ranks may share their files, and so may -o and -e.
     for (option, pattern) in outputs {
-        files_of_pattern(record, pattern).try_for_each(|path| used.check_write(option, &path))?;
+        for path in files_of_pattern(record, pattern) {
+            used.check_write(option, &path)?;
+            note_content(option, &path);
+        }
+    }
+    // A large sweep has many names, which are looked up only if something would be lost.
+    if files.reads_arguments && !with_content.is_empty() {
+        for name in names_in_arguments(record) {
+            if let Ok(file) = locate(record, &name).metadata()
+                && let Some((option, path)) = with_content.remove(&(file.dev(), file.ino()))
+            {
+                return Err(OverwriteError {
+                    option,
+                    path,
+                    role: "named in the program's arguments".to_owned(),
+                });
+            }
+        }
     }
     Ok(())
 }

@@ -61,7 +61,8 @@ pub(crate) fn find_wrapped_program(argv: &[OsString], cwd: &Path) -> Option<Path
             return None;
         }
         let path = cwd.join(arg);
-        if path.is_file() {
+        let is_interpreter = code_letter.is_none() && interpreter_code_option(arg).is_some();
+        if path.is_file() && !is_interpreter {
             let is_program = code_letter.is_some() || is_executable(&path);
             return if is_program { Some(path) } else { None };
         }
@@ -112,6 +113,7 @@ mod tests {
             ("python3 m.py data", Some("m.py")),
             ("/opt/venv/bin/python3.11 -u -W ignore ./m.py", Some("m.py")),
             ("env A=1 python3 m.py", Some("m.py")),
+            ("nice /bin/sh m.py", Some("m.py")),
             ("nice -n 5 ./k data", Some("k")),
             ("bash -e data", Some("data")),
             ("bash -lc ./k data", None),

@@ -105,6 +105,10 @@ impl Cluster {
                     && let Some(since) = live_node.away_since
                 {
                     self.downtime.credit_lost_attempts(&mut self.tables.effects(out), now, id, node, since);
+                    // The starter has gone with its node, so its subtasks run again unasked.
+                    if self.tables.jobs().restarts_need_evidence(id) {
+                        self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
+                    }
                 }
                 self.lose_starter(now, id, node, out);
             }

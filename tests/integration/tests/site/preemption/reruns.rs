@@ -238,11 +238,13 @@ fn a_step_is_not_skipped_if_its_input_has_changed_or_its_output_is_gone() {
         dcrun --skip-if-done -n 1 sh -c 'cat $0 >>ran' new
         dcrun --skip-if-done -n 1 sh -c 'cat $0 >>ran; date +%N >$1' old made; echo later >>made
         dcrun --skip-if-done -n 1 -o gone.%T echo file
+        echo head >appended; dcrun --skip-if-done -n 1 echo line >>appended
+        dcrun --skip-if-done -n 1 --merge concat:gone.all echo merged
         dcrun --skip-if-done -n 1 echo pipe | cat >piped"#;
     let job = sbatch(&site, "", &format!("{steps}\n{REQUEUE_ONCE}"));
     assert_eq!(site.accounting(&job, "state"), "completed");
-    let files = ["ran", "gone.0", "piped"].map(|name| site.lines(name).join(" "));
-    assert_eq!(files, ["0 same 1", "file", "pipe"], "{}", output(&site));
+    let files = ["ran", "gone.0", "piped", "appended", "gone.all"].map(|name| site.lines(name).join(" "));
+    assert_eq!(files, ["0 same 1", "file", "pipe", "head line", "merged"], "{}", output(&site));
 }
 
 #[test]

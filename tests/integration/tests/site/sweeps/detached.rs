@@ -101,7 +101,7 @@ fn only_a_node_that_sees_the_target_merges() {
 
 #[test]
 fn the_queue_says_at_the_first_result_that_a_merge_will_fail() {
-    let script = "dcrun --detach --subtasks runs.csv --merge concat:all sh -c '[ {x} != 3 ] || sleep 600' >id
+    let script = "dcrun --detach --subtasks runs.csv --merge sum:all.npy sh -c '[ {x} != 3 ] || sleep 600' >id
         until dcqueue -o reason | grep -q 'merge will fail'; do sleep 0.05; done; dcqueue -h -o state; dccancel 1 >&2";
     assert_eq!(Desk::on_cluster().output(script), "running");
 }

@@ -234,7 +234,7 @@ fn a_column_that_overrules_an_option_is_named() {
 fn a_typo_in_the_header_costs_no_result() {
     let desk = Desk::on_one_machine();
     desk.run("dcrun --subtasks runs.csv expr {x} + 1", 0);
-    desk.run("sed -i 1s/x/xx/ runs.csv; dcrun --rerun", 2);
+    desk.run("sed -i 1s/x/xx/ runs.csv; dcrun --rerun", 125);
     desk.run("sed -i 1s/xx/x/ runs.csv; dcrun --rerun", 0).assert_stderr(&["keeps 3 rows"]);
 }
 

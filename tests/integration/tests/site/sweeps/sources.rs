@@ -130,6 +130,37 @@ fn no_file_is_left_with_less_output() {
 }
 
 #[test]
+fn appending_to_the_file_that_a_refused_resume_has_emptied_is_refused() {
+    let desk = Desk::on_one_machine();
+    desk.run("touch bad-3; dcrun -n 1 --spool job --subtasks runs.csv ./model {x} >all", 1);
+    desk.run("rm bad-3; until [ all -nt job/journal* ]; do : >all; done; dcrun --resume job >>all", 125);
+}
+
+#[test]
+fn programs_on_the_path_and_files_in_the_home_directory_are_sources() {
+    let desk = Desk::on_one_machine();
+    let sweep =
+        "export PATH=$PWD/bin:$PATH; dcrun --subtasks runs.csv --merge concat:all sh -c 'own; cat ~/setting'";
+    let tool = |text: &str| format!("mkdir -p bin ~; echo 'echo {text}' >bin/own; chmod +x bin/own");
+    desk.output(&format!("{}; echo 1 >~/setting; {sweep} >/dev/null", tool("old")));
+    let rerun = "dcrun --rerun >/dev/null; sort -u all";
+    assert_eq!(desk.output(&format!("echo 2 >~/setting; {rerun}")), "2 old");
+    assert_eq!(desk.output(&format!("{}; {rerun}", tool("new"))), "2 new");
+}
+
+#[test]
+fn no_file_that_the_arguments_name_is_replaced() {
+    let desk = Desk::on_one_machine();
+    for options in ["-o in{x}", "--json=in2", "--merge concat:in3"] {
+        let line = format!(
+            "seq 3 | while read x; do echo $x >in$x; done; dcrun --subtasks runs.csv {options} cat in{{x}}"
+        );
+        desk.run(&line, 125).assert_stderr(&["named in the program's arguments"]);
+        assert_eq!(desk.output("cat in?"), "1 2 3");
+    }
+}
+
+#[test]
 fn output_before_a_checkpoint_is_not_overwritten() {
     let desk = Desk::on_one_machine();
     let model = "dcspool restore && echo 2 || { echo 1; dcspool save --step 1 </dev/null; exit 1; }";

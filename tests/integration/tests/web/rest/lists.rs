@@ -16,10 +16,9 @@ fn pages_skip_no_job_while_others_end() {
     let web = WebServer::start(&mut cluster.command("dcweb", &["--allow-submit"])).unwrap();
     wait_for_value(&web, "nodes?sort=load", "/nodes/0/state", "up");
     for name in ["b10", "b9", "c", "a", "e", "d"] {
-        let body =
-            json!({"script": "#!/bin/sh\ntrue\n#DC -t 5\n", "options": ["-H", "-J", name, "--array=1"]});
+        let body = json!({"script": "#!/bin/sh\n#DC -t 5\n#PBS -l nodes=1\ntrue\n", "options": ["-H", "-J", name, "--array=1"]});
         let answer = web.request("POST", "jobs", &body.to_string()).unwrap().json();
-        assert!(answer["warnings"].to_string().contains("line 3 is ignored"), "{answer}");
+        assert!(answer["warnings"].to_string().contains("#PBS"), "{answer}");
     }
     let names = |route| column(&get(&web, route)["jobs"], "name");
     assert_eq!(names("jobs?sort=name"), json!(["a", "b9", "b10", "c", "d", "e"]));
