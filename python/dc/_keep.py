@@ -15,7 +15,7 @@ import threading
 import types
 import warnings
 from collections import Counter
-from concurrent.futures import Future
+from concurrent.futures import Executor, Future
 from contextlib import closing, suppress
 from pathlib import Path
 from queue import SimpleQueue
@@ -34,6 +34,7 @@ _VERSION = 1
 _TABLE = """CREATE TABLE IF NOT EXISTS results (
     name TEXT, function BLOB, position INTEGER, arguments BLOB, value BLOB, PRIMARY KEY (name, function, position))"""
 _OUTPUTS_TABLE = "CREATE TABLE IF NOT EXISTS outputs (function BLOB, path BLOB, PRIMARY KEY (function, path))"
+_FILES_TABLE = "CREATE TABLE IF NOT EXISTS files (function BLOB, path BLOB, version TEXT, PRIMARY KEY (function, path))"
 _UNPICKLED = {"_thread", "socket", "sqlite3", *_proxies.MODULES}
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
 
@@ -104,7 +105,8 @@ class Digest(_ReleasedDigest):
         parts = [self.of(value)]
         done: Set[Tuple[str, str]] = set()
         while self._seen:
-            names = {name for it in self._functions() for name in _names_and_texts(it.__code__)}
+            self._see_imported_modules()
+            names = self._names()
             modules = {it.__name__: vars(it) for it in self._seen.values() if type(it) is types.ModuleType}
             new = sorted({(module, name) for module, members in modules.items() for name in names & set(members)} - done)
             if not new:
@@ -113,6 +115,30 @@ class Digest(_ReleasedDigest):
             parts.extend(self._lenient(modules[module][name]) for module, name in new)
         parts.extend(Path(file).read_bytes() for _, file in sorted(self._imported_files().items()))
         return hashlib.sha256(b"".join(parts)).digest()[:16]
+
+    def paths_in_globals(self) -> Set[str]:
+        """What may be names of files in the globals that the code uses, and in the attributes of modules and classes that it names."""
+        names = {name for name in self._names() if not name.endswith("__")}
+        spaces = [(it.__globals__, names.intersection(_pack.names_in(it.__code__)[0])) for it in self._functions()]
+        spaces += [(vars(it), names) for it in self._seen.values() if isinstance(it, (type, types.ModuleType))]
+        values = {id(space[name]): space[name] for space, used in spaces for name in used if name in space}
+        attributes = names if names.isdisjoint(("vars", "getattr", "asdict", "astuple")) and "__dict__" not in self._names() else None
+        paths: Set[str] = set()
+        for value in values.values():
+            with suppress(Exception):  # What cannot be pickled does not reach the workers either.
+                paths |= _named_files.paths_in(value, (Executor,), attributes)
+        return paths
+
+    def _names(self) -> Set[str]:
+        return {name for it in self._functions() for name in _names_and_texts(it.__code__)}
+
+    def _see_imported_modules(self) -> None:
+        """A module that a function imports has the caller's state, if the caller has loaded it."""
+        for name in self._imported_files():
+            while name:
+                if name in sys.modules:
+                    self._seen[id(sys.modules[name])] = sys.modules[name]
+                name = name.rpartition(".")[0]
 
     def _functions(self) -> List[types.FunctionType]:
         functions = [it for it in self._seen.values() if type(it) is types.FunctionType]
@@ -220,6 +246,9 @@ class Keep:
         self._outputs: Set[str] = set()
         # Those of the former that several items name.
         self._shared: Dict[str, str] = {}
+        # What globals may name, without the files that tasks write, and the versions when the map began.
+        self._global_paths = {it for it in digest.paths_in_globals() if os.path.abspath(it) != os.path.abspath(path)}
+        self._global_versions: Dict[str, str] = {}
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
 
     def _migrate(self, file: sqlite3.Connection, items: Sequence[Any]) -> None:
@@ -239,6 +268,28 @@ class Keep:
         """The digest of an item's arguments, followed by that of the files that they name, if there are any."""
         files = [(path, versions[path]) for path in sorted(self._paths[position]) if path in versions]
         return self._arguments[position] + (hashlib.sha256(ascii(files).encode()).digest()[:16] if files else b"")
+
+    def _check_global_files(self, file: sqlite3.Connection) -> None:
+        """Drops the function's results if a file that a global names has changed."""
+        file.execute(_FILES_TABLE)
+        rows = file.execute("SELECT path, version FROM files WHERE function = ?", self._key[1:])
+        stored = {os.fsdecode(path): version for path, version in rows}
+        self._global_paths -= {path for path, version in stored.items() if version is None}
+        self._global_versions = _named_files.versions(self._global_paths, self._directory)
+        if self._global_versions == {path: version for path, version in stored.items() if version is not None}:
+            return
+        versions = [(self._key[1], os.fsencode(path), version) for path, version in self._global_versions.items()]
+        with file:
+            file.execute("DELETE FROM files WHERE function = ? AND version IS NOT NULL", self._key[1:])
+            file.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?)", versions)
+            file.execute("DELETE FROM results WHERE name = ? AND function = ?", self._key)
+
+    def _note_written_files(self, file: sqlite3.Connection) -> None:
+        """A file that a global names and that changes while the map runs, such as a log, counts as the tasks' output."""
+        versions = _named_files.versions(self._global_paths, self._directory)
+        written = {path for path in self._global_paths if versions.get(path) != self._global_versions.get(path)}
+        self._global_paths -= written
+        file.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, NULL)", [(self._key[1], os.fsencode(path)) for path in written])
 
     def _connect(self) -> sqlite3.Connection:
         file = sqlite3.connect(self._path, timeout=60)
@@ -266,6 +317,8 @@ class Keep:
             with closing(self._connect()) as file:
                 if self._can_migrate:
                     self._migrate(file, items)
+                (stored,) = file.execute("SELECT count(*) FROM results WHERE name = ?", self._key[:1]).fetchone()
+                self._check_global_files(file)
                 file.execute(_OUTPUTS_TABLE)
                 self._outputs = {os.fsdecode(path) for (path,) in file.execute("SELECT path FROM outputs WHERE function = ?", self._key[1:])}
                 self._before = self._versions(set().union(*self._paths))
@@ -274,13 +327,11 @@ class Keep:
                     if position < len(items) and arguments == self._inputs(position, self._before):
                         with suppress(Exception):  # A result whose class is gone, for example, is recomputed.
                             kept[position] = _unpack.unpack(value)
-                query = "SELECT count(*) FROM results WHERE name = ?"
-                others = 0 if kept else file.execute(query, self._key[:1]).fetchone()[0]
         except sqlite3.Error as error:
             raise self._failure(error) from None
-        if others and items:
+        if stored and items and not kept:
             changed = f"{self._key[0]}, a value that it uses, the initializer, the arguments or their files have changed"
-            warnings.warn(f"{others} results in {self._path} are not used: {changed}", RuntimeWarning, stacklevel=4)
+            warnings.warn(f"{stored} results in {self._path} are not used: {changed}", RuntimeWarning, stacklevel=4)
         counts = Counter(path for paths in self._paths for path in paths)
         self._shared = {path: version for path, version in self._before.items() if counts[path] > 1}
         results.put(list(kept), list(kept.values()))
@@ -314,6 +365,9 @@ class Keep:
                     versions.update(self._shared)
                     rows = ((*self._key, at, self._inputs(at, versions), pack_result(value)) for at, value in pairs)
                     with file:
+                        # After the last result it is the caller who writes.
+                        if pairs:
+                            self._note_written_files(file)
                         file.executemany("INSERT OR IGNORE INTO outputs VALUES (?, ?)", [(self._key[1], os.fsencode(path)) for path in created])
                         file.executemany("INSERT OR REPLACE INTO results VALUES (?, ?, ?, ?, ?)", rows)
                     results.put([at for at, _ in pairs], [value for _, value in pairs])

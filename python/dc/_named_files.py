@@ -1,15 +1,17 @@
-"""The files that arguments name. A kept result is valid only while they are unchanged."""
+"""The files that arguments and globals name. A kept result is valid only while they are unchanged."""
 
 from __future__ import annotations
 
 import os
 import pickle
 import stat
+import sys
 import types
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Dict, Iterable, Set, Tuple
+from typing import Any, Dict, Iterable, Optional, Set, Tuple
 
+from ._own_files import is_users
 from ._pack import closure_of
 
 _PATH_MAX = 4096
@@ -18,9 +20,10 @@ _PATH_MAX = 4096
 class _Texts(pickle.Pickler):
     """Finds the strings and paths at any depth of a value, but not those of code and of the globals that it uses."""
 
-    def __init__(self, skipped: Tuple[type, ...]) -> None:
+    def __init__(self, skipped: Tuple[type, ...], attributes: Optional[Set[str]]) -> None:
         super().__init__(types.SimpleNamespace(write=id), 5)
         self._skipped = (type, types.ModuleType, *skipped)
+        self._attributes = attributes
         self._functions: Set[types.FunctionType] = set()
         self.found: Set[str] = set()
 
@@ -38,6 +41,8 @@ class _Texts(pickle.Pickler):
 
     def reducer_override(self, obj: Any) -> Any:
         """Only the state counts: the names of attributes and of functions are no file names."""
+        if self._attributes is not None and _is_record(obj):
+            return list, (), [value for name, value in vars(obj).items() if name in self._attributes]
         with suppress(Exception):
             reduced = obj.__reduce_ex__(5)
             if not isinstance(reduced, str):
@@ -46,11 +51,21 @@ class _Texts(pickle.Pickler):
         return list, ()
 
 
-def paths_in(value: Any, skipped: Tuple[type, ...] = ()) -> Set[str]:
-    """What may be the name of a file, outside objects of the types that are `skipped`."""
+def _is_record(obj: Any) -> bool:
+    """Whether only the user's code reads the attributes of this object."""
+    modules = [kind.__module__ for kind in type(obj).__mro__[:-1]]
+    is_own = all(it in ("__main__", "argparse", "types") or is_users(getattr(sys.modules.get(it), "__file__", None)) for it in modules)
+    return is_own and hasattr(obj, "__dict__")
+
+
+def paths_in(value: Any, skipped: Tuple[type, ...] = (), attributes: Optional[Set[str]] = None) -> Set[str]:
+    """What may be the name of a file, outside objects of the types that are `skipped`.
+
+    With `attributes`, only these count in the user's objects: `args.input`, but not the `args.output` that the caller writes.
+    """
     if type(value) in (int, float):
         return set()
-    texts = _Texts(skipped)
+    texts = _Texts(skipped, attributes)
     texts.dump(value)
     return {text for text in texts.found if 0 < len(text) < _PATH_MAX}
 

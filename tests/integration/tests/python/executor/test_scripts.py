@@ -152,6 +152,40 @@ class Scripts(ScriptCase):
             (self.place / "config.py").write_text(f"RATE = {constant}")
             self.prints(script.replace('os.environ["RATES"]', repr(rates)), expected)
 
+    def test_keep_notices_the_state_of_a_module_that_the_function_imports(self) -> None:
+        (self.place / "config.py").write_text("SCALE = 1\ndef scaled(x): return x * SCALE")
+        script = """
+            import config
+            def work(x):
+                import config
+                with open("log", "a") as log: log.write("x")
+                return config.scaled(x)
+            pool = Executor(1)
+            for config.SCALE in (2, 2, 3):
+                print(*pool.map(work, [1], keep="kept"), Path("log").read_text())
+        """
+        self.prints(script, "2 x | 2 x | 3 xx")
+
+    def test_keep_notices_the_files_that_globals_name_but_not_those_that_tasks_write(self) -> None:
+        script = """
+            import argparse
+            TEXT, PATH, OLD_LOG, NEW_LOG = "a", Path("b"), "old", "new"
+            args = argparse.Namespace(input="c", output="out", keep="kept")
+            def read(): return sum(int(Path(it).read_text()) for it in (TEXT, PATH, args.input))
+            def work(x):
+                for name in (OLD_LOG, NEW_LOG):
+                    with open(name, "a") as log: log.write("x")
+                return read()
+            for name in ("a", "b", "c"): Path(name).write_text("1")
+            Path(OLD_LOG).touch()
+            pool = Executor(1)
+            for changed in ("other", "other", "a", "b", "c", "other"):
+                Path(changed).write_text("10")
+                print(*pool.map(work, [0, 1], keep=args.keep), len(Path(NEW_LOG).read_text()))
+                Path(args.output).write_text(changed)
+        """
+        self.prints(script, "3 3 2 | 3 3 2 | 12 12 4 | 21 21 6 | 30 30 8 | 30 30 8")
+
     def test_keep_uses_the_results_of_a_release(self) -> None:
         script = """
             import contextlib, pickle, sqlite3
