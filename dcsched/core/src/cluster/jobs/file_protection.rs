@@ -26,11 +26,11 @@ impl Jobs<'_> {
     pub fn protects_files(self, id: JobId) -> bool {
         matches!(self.decoded_job(id), Some(job) if job.protects_files())
     }
+}
 
-    /// Whether a job's failed attempts are restarted only if their nodes report that this is harmless.
-    pub(crate) fn restarts_need_evidence(self, id: JobId) -> bool {
-        matches!(self.decoded_job(id), Some(job) if job.spec().options.restarts_need_evidence())
-    }
+/// Whether a job's failed attempts are restarted only if their nodes report that this is harmless.
+pub(crate) fn restarts_need_evidence(jobs: Jobs<'_>, id: JobId) -> bool {
+    matches!(jobs.decoded_job(id), Some(job) if job.spec().options.restarts_need_evidence())
 }
 
 /// Notifies a job of the ranks whose progress reports show that they use checkpoints.

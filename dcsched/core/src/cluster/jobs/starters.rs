@@ -106,7 +106,7 @@ impl Cluster {
                 {
                     self.downtime.credit_lost_attempts(&mut self.tables.effects(out), now, id, node, since);
                     // The starter has gone with its node, so its subtasks run again unasked.
-                    if self.tables.jobs().restarts_need_evidence(id) {
+                    if super::file_protection::restarts_need_evidence(self.tables.jobs(), id) {
                         self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
                     }
                 }

@@ -297,7 +297,7 @@ impl Cluster {
         exclude_node(&mut self.tables, id, node, None, why);
         preemptor::bar_from_preempting(&mut self.tables, id, None, out);
         let jobs = self.tables.jobs();
-        if jobs.is_script(id) || jobs.restarts_need_evidence(id) {
+        if jobs.is_script(id) || crate::cluster::jobs::file_protection::restarts_need_evidence(jobs, id) {
             let events = unstarted_events(&self.tables, id, node, jobs.expected_attempts_on(id, node));
             self.step_job_with_events(now, id, events, out);
         }
