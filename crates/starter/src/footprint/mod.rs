@@ -12,12 +12,15 @@ use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use crate::job::StarterJob;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_model::Outcome;
+use dc_model::node::tmpdir::env_value;
 use dc_model::wire::{AttemptLaunch, FileFootprint};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::unistd::Pid;
 use own_writes::OwnWrites;
 use search::ChangedFileSearch;
 use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 /// Interval at which killed processes are checked, until all are reaped.
@@ -137,7 +140,7 @@ impl FootprintWatch {
             may_be_restarted(entry, matches!(progress, Some(slot) if slot.cells > 0))
         };
         if watch.has_failure {
-            watch.add_arguments(&entry.launch, job);
+            watch.complete_search(&entry.launch, job);
         }
         let has_started =
             |entry: &AttemptEntry| entry.process.is_some() || entry.state == AttemptState::Running;
@@ -257,7 +260,7 @@ impl FootprintWatch {
         if !matches!(watch.own_writes, Some(own) if own.are_absent_so_far(entry, roots)) {
             return;
         }
-        watch.add_arguments(&entry.launch, job);
+        watch.complete_search(&entry.launch, job);
         let search = watch.search.clone();
         search_in_thread(&job.helper_events, move || HelperEvent::BlockExamined {
             key,
@@ -294,7 +297,11 @@ fn search_in_thread(
 }
 
 impl WriteWatch {
-    fn add_arguments(&mut self, launch: &AttemptLaunch, job: &StarterJob) {
+    /// Adds what only a search needs, and no launch should pay for.
+    fn complete_search(&mut self, launch: &AttemptLaunch, job: &StarterJob) {
+        let variable =
+            |name: &str| env_value(&job.hello.env, name).map(|value| OsStr::from_bytes(value).into());
+        self.search.exempt_state_directory(dc_spool::cost::state_directory(variable));
         for argument in &job.argv {
             self.search.add_argument(argument.to_bytes());
         }

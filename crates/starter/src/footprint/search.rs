@@ -56,6 +56,8 @@ pub struct ChangedFileSearch {
     since: FileTime,
     directory: PathBuf,
     spool: PathBuf,
+    /// The user's state directory, in which dcrun writes while the job runs.
+    state_directory: Option<PathBuf>,
     /// The paths in the kernel's arguments.
     argument_paths: Vec<PathBuf>,
     /// The files of the ranks' standard output and error.
@@ -80,6 +82,7 @@ impl ChangedFileSearch {
             },
             directory: OsStr::from_bytes(directory.unwrap_or(c".").to_bytes()).into(),
             spool: spool.to_owned(),
+            state_directory: None,
             argument_paths: Vec::new(),
             streams: HashSet::new(),
             stream_directories: HashMap::new(),
@@ -97,6 +100,10 @@ impl ChangedFileSearch {
                 self.argument_paths.push(path);
             }
         }
+    }
+
+    pub fn exempt_state_directory(&mut self, path: Option<PathBuf>) {
+        self.state_directory = path;
     }
 
     /// Excludes a stream's file, which has just been opened, from the search.
@@ -192,15 +199,17 @@ impl FilesOpenForWriting {
 
 struct ChangedFileWalk<'a> {
     search: &'a ChangedFileSearch,
-    spool: Option<FileId>,
+    /// The directories of dc itself.
+    skipped: Vec<FileId>,
     others: LazyCell<FilesOpenForWriting>,
     entries: usize,
 }
 
 impl<'a> ChangedFileWalk<'a> {
     fn new(search: &'a ChangedFileSearch) -> Self {
-        let spool = fs::metadata(&search.spool).ok().map(|meta| file_id(&meta));
-        Self { search, spool, others: LazyCell::new(FilesOpenForWriting::scan), entries: 0 }
+        let own = search.state_directory.iter().chain([&search.spool]);
+        let skipped = own.filter_map(|path| fs::metadata(path).ok()).map(|meta| file_id(&meta)).collect();
+        Self { search, skipped, others: LazyCell::new(FilesOpenForWriting::scan), entries: 0 }
     }
 
     fn has_changes_in_named_places(&mut self) -> bool {
@@ -224,7 +233,7 @@ impl<'a> ChangedFileWalk<'a> {
             if counts && self.is_changed(&meta) && !self.others.explains_change(&path, &root) {
                 return true;
             }
-            if !meta.is_dir() || meta.dev() != device || Some(file_id(&meta)) == self.spool {
+            if !meta.is_dir() || meta.dev() != device || self.skipped.contains(&file_id(&meta)) {
                 continue;
             }
             let entries = match fs::read_dir(&path) {
@@ -265,7 +274,7 @@ impl<'a> ChangedFileWalk<'a> {
         (meta.is_file() || meta.is_dir())
             && change_time(meta) >= *since
             && !streams.contains(&file_id(meta))
-            && Some(file_id(meta)) != self.spool
+            && !self.skipped.contains(&file_id(meta))
             && stream_directories.get(&file_id(meta)) != Some(&change_time(meta))
     }
 }

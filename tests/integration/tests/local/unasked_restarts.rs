@@ -42,6 +42,23 @@ fn attempt_that_has_written_nothing_is_restarted_beside_others() {
 }
 
 #[test]
+fn files_of_dc_below_the_working_directory_are_not_the_programs() {
+    let test_dir = TestDir::new();
+    // This makes the state directory, and reads the programs for the first time.
+    let first = test_dir.dcrun("").env("XDG_STATE_HOME", test_dir.path("state"));
+    let _ = first.shell_kernel("sleep 0").run().assert_status(0);
+    let program = "[ $DC_ATTEMPT != 1 ] || exec sleep 100";
+    let dcrun = test_dir.dcrun("--json").env("XDG_STATE_HOME", test_dir.path("state"));
+    let dcrun = dcrun.shell_kernel(program).start();
+    dcrun.wait_for_stderr("\"started\"");
+    let other = test_dir.dcrun("true").env("XDG_STATE_HOME", test_dir.path("state"));
+    let _ = other.run().assert_status(0);
+    let rank = dc_integration::process::children(dcrun.wait_for_child("dc-starter").pid)[0].pid;
+    dc_integration::process::signal(rank, Signal::SIGKILL);
+    let _ = dcrun.finish().assert_status(0);
+}
+
+#[test]
 fn option_checkpoints_or_results_allow_a_restart() {
     let test_dir = TestDir::new();
     for (options, uses_dc) in [
