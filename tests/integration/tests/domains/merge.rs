@@ -212,11 +212,13 @@ fn refused_results_are_computed_again_by_a_resume() {
 }
 
 #[test]
-fn concat_takes_what_is_committed_or_else_printed() {
+fn concat_reports_a_missing_result() {
     let test_dir = TestDir::new();
-    let script = r#"echo printed; [ $DC_SUBTASK = 1 ] || echo x | dcspool result"#;
-    test_dir.dcrun("-n 3 --merge concat:out").shell_kernel(script).run().assert_status(0);
-    assert_eq!(fs::read_to_string(test_dir.path("out")).unwrap(), "x\nprinted\nx\n");
+    test_dir.write("out", "what was there");
+    let script = r#"[ $DC_SUBTASK = 1 ] || echo x | dcspool result"#;
+    let done = test_dir.dcrun("-n 3 --merge concat:out").shell_kernel(script).run().assert_status(125);
+    done.assert_stderr_line(&["dcrun: ", "subtask 1"]);
+    assert_eq!(fs::read_to_string(test_dir.path("out")).unwrap(), "what was there");
     assert_only_files(&test_dir, &["out"]);
 }
 
