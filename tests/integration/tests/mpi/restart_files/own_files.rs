@@ -55,8 +55,9 @@ fn kills_in_a_row_never_lead_to_older_files() {
 
 #[test]
 fn a_file_that_the_programs_end_has_closed_gives_way_to_the_stored_one() {
-    // A child takes the file over, and is killed once dc has seen it there.
-    let child_dies = "sh -c 'until grep -qs state .dc-saving-* 3>&-; do sleep 0.02 3>&-; done; kill -9 $$' &
+    // A child takes the file over, and is killed once dc has seen it there. dc's note begins with the unfinished files.
+    let child_dies =
+        "sh -c 'until head -c 13 .dc-saving-* | grep -qa state; do sleep 0.02; done; kill -9 $$' &
         exec 3>&-; wait; sleep 0.3; exit 137";
     for (lines, end) in [
         (99, "kill -9 $$"),
