@@ -145,7 +145,7 @@ fn dc_next_works_from_fortran() {
     }
     let scratch = with_kernel("gfortran", &["include/dcspool.f90", "tests/next.f90"]);
     // Fortran buffers what it writes to a file.
-    run(&scratch, "", "-o out.%T --merge concat:all ./k").assert_status(0);
+    run(&scratch, "", "-o out.%T ./k").assert_status(0);
     for subtask in 0..5 {
         let out = fs::read_to_string(scratch.path(format!("out.{subtask}"))).unwrap();
         assert_eq!(out, format!("{subtask} {}\n", subtask + 1));
