@@ -83,7 +83,8 @@ fn oom_kill_of_script_child_counts_as_oom() {
 fn externally_killed_rank_is_not_reported_as_oom() {
     let test_dir = TestDir::new();
     let done = test_dir.dcrun("-n 1 --restarts 0").shell_kernel("kill -9 $$").run().assert_status(137);
-    assert!(!done.stderr_text().contains("memory"), "{done}");
+    // A remark that the node's killer has run may be due to another test.
+    assert!(!done.stderr_text().contains("out of memory"), "{done}");
     // Another process on the node runs out of memory meanwhile, in a group that is not the ranks'.
     let Some(group) = group("other") else { return };
     let test_dir = TestDir::new();
