@@ -24,7 +24,9 @@ pub use error::RerunError;
 pub(crate) use launch::rerun_job;
 pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};
 pub use recording::{Recording, row_key};
-pub(crate) use recording::{check_not_replaced, check_resume, rerun_command, save_renewed_sources};
+pub(crate) use recording::{
+    check_not_replaced, check_resume, copied_files, rerun_command, save_renewed_sources,
+};
 pub(crate) use results::{SweepResults, forget_done_rows};
 pub(crate) use store::Reruns;
 pub(crate) use sweep::record_dcrun_job;

@@ -190,7 +190,8 @@ impl Recording {
         let change = self.describe_change(earlier, order);
         let end = RunEnd::of_file(&earlier.file("done"), false);
         let stdin = &record.options.streams.original_stdin;
-        let mut check = SourceCheck::new(record, earlier.sources(), end, &self.job.programs, stdin);
+        let hashed = [self.job.programs.as_slice(), &self.job.copied].concat();
+        let mut check = SourceCheck::new(record, earlier.sources(), end, &hashed, stdin);
         let keeps_nothing = order.all || !earlier.has_rows;
         let mut files = None;
         if !keeps_nothing {
@@ -201,6 +202,10 @@ impl Recording {
         let refusal = |why: String| RerunError::Outdated { job: label.clone(), why };
         if !order.force {
             kept.drop_changed(record, rows, &mut check, &self.sent);
+            // If the rows have written that file, a second run would spoil it.
+            if let Some(change @ Change::DuringRun(_)) = &kept.first_change {
+                return Err(refusal(change.to_string()));
+            }
             if kept.running(rows).any(|number| check.lacks_pipe(number)) {
                 return Err(RerunError::NeedsInput { job: label });
             }
@@ -216,7 +221,7 @@ impl Recording {
                 return Err(refusal(change.to_string()));
             }
         }
-        let sources = check.renewed_pipe(Sources::of_job(record));
+        let sources = check.renewed_sources(Sources::of_job(record));
         sources.store_in(record);
         self.sources.clone_from(&record.options.sources);
         if keeps_nothing {
@@ -382,6 +387,12 @@ pub(crate) fn check_resume(uuid: JobUuid, compares_copies: bool) -> Result<(), R
         return Err(RerunError::ChangedCopy { job: job.label(), file: escaped(&path).to_string() });
     }
     Ok(())
+}
+
+/// The table or script that a job was made from, if its command is saved.
+pub(crate) fn copied_files(uuid: JobUuid) -> Vec<PathBuf> {
+    let job = store::find(&uuid.to_string());
+    job.iter().flat_map(|job| &job.copied).map(HashedFile::path).collect()
 }
 
 /// Lets a rerun of a resumed job compare with the sources of its latest run.

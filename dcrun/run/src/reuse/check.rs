@@ -1,10 +1,11 @@
 //! Compares the sources of a job's earlier run with today's.
 //!
 //! Only the date tells a file that the job has written from one that somebody has edited: the job's own writes lie
-//! between the beginning and the end of its run.
+//! between the beginning and the end of its run. That is not enough for a file that several independent subtasks name.
 
+use super::members::Members;
 use super::names::{
-    file_of_subtask, output_name_matches, own_names, reads_own_stdin, shared_names, stdin_name,
+    file_of_subtask, names_of_all, output_name_matches, own_names, reads_own_stdin, shared_names, stdin_name,
 };
 use super::pipe::PipedInput;
 use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
@@ -16,6 +17,7 @@ use dc_starter::stdio::old_output::epoch_ns;
 use dc_sys::files::escaped;
 use std::collections::HashMap;
 use std::fs::Metadata;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -30,6 +32,8 @@ const SCRIPT_EXTENSIONS: [&str; 8] = ["sh", "py", "pl", "rb", "R", "jl", "awk", 
 pub enum Change {
     #[error("{} has changed since the job was started", escaped(.0))]
     File(PathBuf),
+    #[error("{} has changed while the job ran, and dc cannot tell whether the job itself has written it", escaped(.0))]
+    DuringRun(PathBuf),
     #[error("the pipe on standard input has changed, or is too long or slow to compare")]
     Pipe,
     #[error(
@@ -54,26 +58,27 @@ pub(crate) struct SourceCheck<'a> {
     end: RunEnd,
     /// The device and inode of the files that are compared by their content, or that dc writes.
     no_inputs: Vec<(u64, u64)>,
-    /// Whether the file of each name that was looked up has changed.
-    known: HashMap<PathBuf, bool>,
+    /// For each name that was looked up, the name of its first file that has changed.
+    known: HashMap<PathBuf, Option<PathBuf>>,
+    names_of_all: Vec<PathBuf>,
     present_pipe: Option<PipedInput>,
 }
 
 impl<'a> SourceCheck<'a> {
-    /// The first of these programs that has changed.
     pub(crate) fn changed_program(programs: &[HashedFile]) -> Option<PathBuf> {
         programs.iter().find(|file| file.has_changed()).map(HashedFile::path)
     }
 
-    /// `record` describes the job as it is about to run, and `stdin` is this run's standard input.
+    /// `record` describes the job as it is about to run, and `stdin` is this run's standard input. The caller compares
+    /// `hashed` by their content.
     pub(crate) fn new(
         record: &'a JobRecord,
         earlier: Sources,
         end: RunEnd,
-        programs: &[HashedFile],
+        hashed: &[HashedFile],
         stdin: &OriginalStdin,
     ) -> Self {
-        let mut paths = Vec::from_iter(programs.iter().map(HashedFile::path));
+        let mut paths = Vec::from_iter(hashed.iter().map(HashedFile::path));
         paths.extend(record.options.merges.iter().map(|merge| merge.path.clone()));
         paths.extend(["/dev/stdout", "/dev/stderr"].map(PathBuf::from));
         let files = paths.iter().filter_map(|path| path.metadata().ok());
@@ -83,12 +88,27 @@ impl<'a> SourceCheck<'a> {
             Some(PipedInput::Whole(_)) => PipedInput::of(stdin, KNOWN_PIPE_TIMEOUT_MS),
             Some(_) => PipedInput::of(stdin, UNKNOWN_PIPE_TIMEOUT_MS),
         };
-        Self { record, earlier, end, no_inputs, known: HashMap::new(), present_pipe }
+        Self {
+            record,
+            earlier,
+            end,
+            no_inputs,
+            known: HashMap::new(),
+            names_of_all: names_of_all(record),
+            present_pipe,
+        }
     }
 
     /// A change of an input that all subtasks have. `sent` are the files of `--bcast`.
     pub(crate) fn shared_change(&mut self, sent: &[PathBuf]) -> Option<Change> {
-        self.first_change([&shared_names(self.record), sent].concat())
+        let names = [&shared_names(self.record), sent].concat();
+        if let Some(change) = self.first_change(&names) {
+            return Some(change);
+        }
+        // A subtask that has ended may have read what another one, or the user, has replaced since.
+        let are_independent = self.record.options.mpi.is_none() && self.record.subtasks.len() > 1;
+        let name = self.names_of_all.iter().find(|name| are_independent && self.differs_from_note(name))?;
+        Some(Change::DuringRun(locate(self.record, name)))
     }
 
     /// A change of an input of one subtask, which has this number or index.
@@ -99,9 +119,10 @@ impl<'a> SourceCheck<'a> {
         if let Some(name) = stdin_name(self.record, number, subtask)
             && !self.known.contains_key(&name)
         {
-            self.known.insert(name.clone(), self.has_file_changed(&name, true));
+            let changed = self.has_file_changed(&name, true).then(|| name.clone());
+            self.known.insert(name, changed);
         }
-        self.first_change(own_names(self.record, number, subtask))
+        self.first_change(&own_names(self.record, number, subtask))
     }
 
     /// Whether a subtask that has to run would lack its standard input.
@@ -158,22 +179,23 @@ impl<'a> SourceCheck<'a> {
         self.lost_stdout(output.filter(|file| Some(file.inode) == self.earlier.output_inode), false)
     }
 
-    /// The sources for the run that begins, with what the earlier one has shown.
-    pub(crate) fn renewed_sources(&self, sent: &[PathBuf]) -> Sources {
-        let mut sources = Sources::observe(self.record, sent);
+    /// Adds to the sources of the run that begins what the earlier one has shown.
+    pub(crate) fn renewed_sources(&self, mut sources: Sources) -> Sources {
         for (name, state) in &mut sources.files {
             let FileState::Present { modified_ns, .. } = state else { continue };
-            let is_of_run = *modified_ns <= self.end.time_ns || self.end.was_killed;
-            match self.earlier.files.iter().find(|(earlier, _)| earlier == name) {
-                Some((_, FileState::Absent | FileState::Made)) if is_of_run => *state = FileState::Made,
-                _ => {}
+            let was_absent = match self.earlier.state_of(name) {
+                Some(earlier) => matches!(earlier, FileState::Absent | FileState::Made),
+                None => {
+                    let file = locate(self.record, &PathBuf::from(name.clone())).metadata();
+                    self.earlier.began_ns > 0
+                        && file.is_ok_and(|file| created_ns(&file) >= self.earlier.began_ns)
+                }
+            };
+            if was_absent && (*modified_ns <= self.end.time_ns || self.end.was_killed) {
+                *state = FileState::Made;
             }
         }
-        self.renewed_pipe(sources)
-    }
-
-    /// A run that gets no pipe, because it needs none, remembers the earlier one for those that follow.
-    pub(crate) fn renewed_pipe(&self, mut sources: Sources) -> Sources {
+        // A run that gets no pipe, because it needs none, remembers the earlier one for those that follow.
         sources.pipe = match self.present_pipe {
             None | Some(PipedInput::Empty) => self.earlier.pipe.or(sources.pipe),
             given => given,
@@ -193,42 +215,83 @@ impl<'a> SourceCheck<'a> {
         }
     }
 
-    fn first_change(&mut self, names: Vec<PathBuf>) -> Option<Change> {
+    fn first_change(&mut self, names: &[PathBuf]) -> Option<Change> {
         for name in names {
-            let has_changed = match self.known.get(&name) {
-                Some(has_changed) => *has_changed,
-                None => self.has_file_changed(&name, false),
-            };
-            self.known.insert(name.clone(), has_changed);
-            if has_changed {
-                return Some(Change::File(locate(self.record, &name)));
+            if !self.known.contains_key(name) {
+                let changed = match Members::of(self.record, name, usize::MAX) {
+                    Some(members) => self.changed_member(name, &members),
+                    None => self.has_file_changed(name, false).then(|| name.clone()),
+                };
+                self.known.insert(name.clone(), changed);
+            }
+            if let Some(changed) = &self.known[name] {
+                return Some(Change::File(locate(self.record, changed)));
             }
         }
         None
     }
 
-    /// A file that is gone has not changed: the program may have consumed it, as gzip does.
-    fn has_file_changed(&self, name: &Path, is_stdin: bool) -> bool {
-        let path = locate(self.record, name);
-        let Ok(file) = path.metadata() else { return false };
-        if !file.is_file() || self.no_inputs.contains(&(file.dev(), file.ino())) || self.is_restart_file(name)
-        {
-            return false;
+    /// The first file of a directory or pattern that has changed, or the name itself if it has lost a file.
+    fn changed_member(&self, name: &Path, members: &Members) -> Option<PathBuf> {
+        let noted_count = match self.earlier.state_of(&noted_name(self.record, name)) {
+            Some(FileState::Absent | FileState::Made) => return None,
+            Some(FileState::Members(count)) => *count,
+            _ => None,
+        };
+        let date_of = |name: &PathBuf| changed_ns(&locate(self.record, name));
+        let mut dates = members.files.iter().chain(&members.directories).map(date_of);
+        let has_output = self.end.was_killed || dates.any(|date| self.run().contains(&date));
+        let is_shared = self.names_of_all.iter().any(|shared| shared == name);
+        // What the user adds to the job's output, such as a plot, is no input.
+        let ignores_new_files = self.end.was_killed || has_output && (is_shared || noted_count.is_some());
+        for member in &members.files {
+            let Some((_, file)) = self.input_file(member) else { continue };
+            let is_noted = self.earlier.state_of(&noted_name(self.record, member)).is_some();
+            let is_new = !is_noted && (noted_count.is_some() || created_ns(&file) > self.end.time_ns);
+            let is_made_by_run = !is_noted && self.run().contains(&created_ns(&file));
+            if !is_made_by_run && !(is_new && ignores_new_files) && self.has_file_changed(member, false) {
+                return Some(member.clone());
+            }
         }
-        // Unlike the time of modification, this time is not kept by mv, `cp -p` or tar.
-        let status_ns = |file: &Metadata| time_ns(file.ctime(), file.ctime_nsec());
-        let changed_ns = status_ns(&file).max(path.symlink_metadata().map_or(0, |link| status_ns(&link)));
-        let run = self.earlier.began_ns..=self.end.time_ns;
-        let noted = noted_name(self.record, name);
-        if let Some((_, state)) = self.earlier.files.iter().find(|(name, _)| *name == noted) {
+        let has_lost_file = match noted_count {
+            Some(count) => members.files.len() < count,
+            None => members.directories.iter().any(|directory| {
+                let found = locate(self.record, directory).metadata();
+                let is_new = found.is_ok_and(|found| created_ns(&found) > self.end.time_ns);
+                !is_new && date_of(directory) > self.end.time_ns
+            }),
+        };
+        (has_lost_file && !has_output).then(|| name.to_owned())
+    }
+
+    fn run(&self) -> RangeInclusive<u64> {
+        self.earlier.began_ns..=self.end.time_ns
+    }
+
+    /// The file of a name, if it may be an input. One that is gone is none: the program may have consumed it, as gzip does.
+    fn input_file(&self, name: &Path) -> Option<(PathBuf, Metadata)> {
+        let path = locate(self.record, name);
+        let file = path.metadata().ok().filter(Metadata::is_file)?;
+        let is_input = !self.no_inputs.contains(&(file.dev(), file.ino())) && !self.is_restart_file(name);
+        is_input.then_some((path, file))
+    }
+
+    fn differs_from_note(&self, name: &Path) -> bool {
+        let Some(state) = self.earlier.state_of(&noted_name(self.record, name)) else { return false };
+        matches!(self.input_file(name), Some((path, file)) if state.differs_from(&path, &file))
+    }
+
+    fn has_file_changed(&self, name: &Path, is_stdin: bool) -> bool {
+        let Some((path, file)) = self.input_file(name) else { return false };
+        let changed_ns = changed_ns(&path);
+        if let Some(state) = self.earlier.state_of(&noted_name(self.record, name)) {
             let is_only_read = is_stdin || self.is_mapper(name, &file);
-            return (is_only_read || !run.contains(&changed_ns)) && state.differs_from(&path, &file);
+            return (is_only_read || !self.run().contains(&changed_ns)) && state.differs_from(&path, &file);
         }
         if is_stdin && self.earlier.began_ns > 0 {
             return changed_ns > self.earlier.began_ns;
         }
-        let is_made_by_run = matches!(file.created(), Ok(time) if run.contains(&epoch_ns(time)));
-        changed_ns > self.end.time_ns && !(self.end.was_killed && is_made_by_run)
+        changed_ns > self.end.time_ns && !(self.end.was_killed && self.run().contains(&created_ns(&file)))
     }
 
     /// The programs of `--map` are words of shell code, and not among those of the job's record.
@@ -241,4 +304,15 @@ impl<'a> SourceCheck<'a> {
         let Some(files) = &self.record.options.node.restart_files else { return false };
         files.patterns.iter().any(|pattern| output_name_matches(pattern.as_bytes(), name))
     }
+}
+
+/// When a file, or the link to it, has last changed. Unlike the time of modification, this is not kept by mv, `cp -p` or tar.
+fn changed_ns(path: &Path) -> u64 {
+    let found = [path.metadata(), path.symlink_metadata()].into_iter().flatten();
+    found.map(|file| time_ns(file.ctime(), file.ctime_nsec())).max().unwrap_or(0)
+}
+
+/// A file counts as old on a file system that does not keep this time.
+fn created_ns(file: &Metadata) -> u64 {
+    file.created().map_or(0, epoch_ns)
 }

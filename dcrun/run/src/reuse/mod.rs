@@ -4,6 +4,7 @@
 //! one [`SourceCheck`] what has changed since. Nothing here decides what follows from a change.
 
 mod check;
+mod members;
 mod names;
 mod output;
 mod pipe;

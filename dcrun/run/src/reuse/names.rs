@@ -75,6 +75,18 @@ pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
     words.iter().flat_map(|word| names_in_word(word)).collect()
 }
 
+/// The shared names, and those that the first and the last subtask both have, such as words after a placeholder.
+pub(super) fn names_of_all(record: &JobRecord) -> Vec<PathBuf> {
+    let of_subtask = |number: u32| match record.subtasks.get(SubtaskId(number)) {
+        Some(subtask) => own_names(record, number, subtask),
+        None => Vec::new(),
+    };
+    let of_last = of_subtask(record.subtasks.len().saturating_sub(1));
+    let mut names = shared_names(record);
+    names.extend(of_subtask(0).into_iter().filter(|name| of_last.contains(name)));
+    names
+}
+
 /// The names in the arguments of all subtasks.
 pub(crate) fn names_in_arguments(record: &JobRecord) -> BTreeSet<PathBuf> {
     let mut names = BTreeSet::from_iter(shared_names(record));

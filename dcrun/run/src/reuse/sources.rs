@@ -3,6 +3,7 @@
 //! The cost of this does not grow with the job: only its first names are looked up, and only small files are read.
 
 use super::OutputFile;
+use super::members::Members;
 use super::names::{own_names, shared_names};
 use super::pipe::PipedInput;
 use dc_client::history::JobLogPath;
@@ -11,7 +12,7 @@ use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
 use dc_sys::hash::identify_file;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
@@ -64,6 +65,8 @@ pub(super) enum FileState {
         modified_ns: u64,
         hash: Option<String>,
     },
+    /// The name is a directory or a pattern. If all its files are noted too, this is their number.
+    Members(Option<usize>),
 }
 
 /// When the latest run of a job has ended, in ns since 1970.
@@ -114,7 +117,7 @@ pub fn note_sources(record: &mut JobRecord, sent: &[PathBuf], waits: bool) {
 }
 
 impl Sources {
-    pub(super) fn observe(record: &JobRecord, sent: &[PathBuf]) -> Self {
+    pub(crate) fn observe(record: &JobRecord, sent: &[PathBuf]) -> Self {
         let mut sources = Self {
             began_ns: clock_ns(ClockId::CLOCK_REALTIME_COARSE),
             has_more: record.subtasks.len() as usize > NOTED_SUBTASKS_MAX,
@@ -124,9 +127,11 @@ impl Sources {
         };
         let first = (0..).zip(record.subtasks.iter()).take(NOTED_SUBTASKS_MAX);
         let own = first.flat_map(|(number, subtask)| own_names(record, number, subtask));
+        let mut names = VecDeque::from_iter(shared_names(record).into_iter().chain(sent.iter().cloned()));
+        names.extend(own);
         let mut seen = HashSet::new();
         let mut unhashed_bytes = HASHED_BYTES_MAX;
-        for name in shared_names(record).into_iter().chain(sent.iter().cloned()).chain(own) {
+        while let Some(name) = names.pop_front() {
             if seen.len() == NOTED_NAMES_MAX {
                 sources.has_more = true;
                 break;
@@ -135,8 +140,9 @@ impl Sources {
             if !seen.insert(name.clone()) || record.programs.iter().any(|program| program.path == path) {
                 continue;
             }
-            let state = match path.metadata() {
-                Err(_) => FileState::Absent,
+            let found = path.metadata();
+            let room = NOTED_NAMES_MAX.saturating_sub(seen.len() + names.len());
+            let state = match found {
                 Ok(file) if file.is_file() => {
                     let mut hash = None;
                     if file.len() <= unhashed_bytes {
@@ -145,11 +151,21 @@ impl Sources {
                     }
                     FileState::Present { len: file.len(), modified_ns: modified_ns(&file), hash }
                 }
+                _ if let Some(members) = Members::of(record, &name, room) => {
+                    let count = if members.has_more { None } else { Some(members.files.len()) };
+                    names.extend(members.files);
+                    FileState::Members(count)
+                }
                 Ok(_) => continue,
+                Err(_) => FileState::Absent,
             };
             sources.files.push((noted_name(record, &name), state));
         }
         sources
+    }
+
+    pub(super) fn state_of(&self, noted: &JobLogPath) -> Option<&FileState> {
+        self.files.iter().find(|(name, _)| name == noted).map(|(_, state)| state)
     }
 
     /// Sources that were not noted, or are damaged, leave the decision to the dates of the files.
@@ -170,14 +186,14 @@ impl Sources {
     }
 
     pub(crate) fn has_files(&self) -> bool {
-        self.has_more || self.files.iter().any(|(_, state)| matches!(state, FileState::Present { .. }))
+        self.has_more || self.files.iter().any(|(_, state)| !matches!(state, FileState::Absent))
     }
 
     /// The first noted file that differs, whoever has written it.
     pub(crate) fn first_differing(&self, cwd: &Path) -> Option<PathBuf> {
         for (name, state) in &self.files {
             let path = cwd.join(PathBuf::from(name.clone()));
-            if matches!(path.metadata(), Ok(file) if state.differs_from(&path, &file)) {
+            if matches!(path.metadata(), Ok(file) if file.is_file() && state.differs_from(&path, &file)) {
                 return Some(path);
             }
         }
@@ -189,6 +205,7 @@ impl FileState {
     pub(super) fn differs_from(&self, path: &Path, file: &Metadata) -> bool {
         match self {
             Self::Absent | Self::Made => false,
+            Self::Members(_) => true,
             Self::Present { len, .. } if *len != file.len() => true,
             Self::Present { hash: None, modified_ns: earlier_ns, .. } => *earlier_ns != modified_ns(file),
             Self::Present { hash, .. } => *hash != content_hash(path),

@@ -59,11 +59,15 @@ fn no_option_replaces_a_file_of_the_job() {
 }
 
 #[test]
-fn a_resume_does_not_write_its_events_over_the_program() {
+fn a_resume_does_not_write_its_events_over_the_program_or_list() {
     let dir = TestDir::new();
     let model = fs::read(dir.write_script("model", "exit 1")).unwrap();
-    dir.dcrun("--spool job ./model").run().assert_status(1);
-    dir.dcrun("--resume job --json=model").run().assert_status(125).assert_stderr(&["would be replaced"]);
+    dir.write("runs.csv", "x\n1\n");
+    dir.dcrun("--spool job --subtasks runs.csv ./model").run().assert_status(1);
+    for file in ["model", "runs.csv"] {
+        let resume = dir.dcrun(&format!("--resume job --json={file}"));
+        resume.run().assert_status(125).assert_stderr(&["would be replaced"]);
+    }
     assert_eq!(fs::read(dir.path("model")).unwrap(), model);
 }
 

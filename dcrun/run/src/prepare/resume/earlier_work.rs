@@ -83,7 +83,7 @@ impl EarlierWork<'_> {
                 false => JobSetupError::Outdated(why),
             })?;
         }
-        sources.renewed_sources(&[]).store_in(record);
+        sources.renewed_sources(Sources::observe(record, &[])).store_in(record);
         Ok(outdated)
     }
 

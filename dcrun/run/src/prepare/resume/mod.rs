@@ -222,7 +222,9 @@ pub(super) fn prepare_resumed_run(
 ) -> Result<PreparedJob, JobSetupError> {
     merge_target::check_resolved_targets(&record.options.merges)?;
     super::files::items::check_item_files(&record.options)?;
-    let files = super::CommandFiles::of_run(run_options, &at.cwd);
+    let mut files = super::CommandFiles::of_run(run_options, &at.cwd);
+    let copied = crate::rerun::copied_files(record.uuid);
+    files.reads.extend(copied.into_iter().map(|path| ("the job's list or script", path)));
     super::draft::check_files_of_run(&record, files, run_options, at)?;
     if !super::container::has_kernel_in_image(&record) {
         kernel::find_executable(record.kernel.path.as_os_str(), None, Path::new("/"))?;

@@ -74,16 +74,60 @@ fn a_resume_is_refused_if_the_input_of_all_has_changed() {
 #[test]
 fn a_corrected_input_of_a_failed_row_and_the_jobs_own_files_hinder_no_resume() {
     for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
-        desk.dir.write("notes", "#!/bin/sh\necho $1 | tee -a old new >$1.out; ./show $1\n");
+        desk.dir.write("notes", "#!/bin/sh\necho $1 | tee -a new >$1.out; ./show $1\n");
         desk.run(
             &format!(
-                "{FILES}; chmod +x notes; echo >old; dcrun {MERGED} ./notes {{file}} old new {{file}}.out"
+                "{FILES}; chmod +x notes; echo >a.out; dcrun {MERGED} ./notes {{file}} new {{file}}.out"
             ),
             1,
         );
         desk.run("dcrun --resume", 1);
         assert_eq!(desk.output("echo 3 >c; dcrun --resume; dcrun --rerun; cat all"), "1 2 3");
         assert_eq!(desk.take_computed(), "a b c c c");
+    }
+}
+
+#[test]
+fn an_edit_of_the_input_of_all_while_the_job_runs_is_refused() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.dir.write("edit", "cat $2; [ $1 != b ] || echo 7 >setup; grep -qv bad $1");
+        desk.run(&format!("{FILES}; echo 1 >setup; dcrun {MERGED} sh edit {{file}} setup"), 1);
+        for option in ["--resume", "--rerun"] {
+            desk.run(&format!("echo 3 >c; dcrun {option}"), 125)
+                .assert_stderr(&["setup has changed while the job ran", "--force"]);
+        }
+        assert_eq!(desk.output("dcrun --rerun --all; cat all"), "7 7 7");
+    }
+}
+
+#[test]
+fn the_files_of_a_directory_or_pattern_are_inputs() {
+    let edits = [("echo 7 >in/b/x.txt", "7 2"), ("echo 7 >in/b/z.txt", "1 2 7"), ("rm in/b/x.txt", "2")];
+    for code in ["cd in/{d}; cat *", "cat in/{d}/*.txt", "cat $(find in/{d} -type f | sort)"] {
+        for (edit, expected) in edits {
+            let desk = Desk::on_one_machine();
+            desk.output(&format!(
+                "mkdir -p in/a in/b; echo 0 >in/a/x.txt; echo 1 >in/b/x.txt; echo 2 >in/b/y.txt
+                printf 'd\na\nb\n' >dirs.csv; dcrun --subtasks dirs.csv --merge concat:all sh -c '{code}'"
+            ));
+            desk.run(&format!("{edit}; dcrun --rerun"), 0).assert_stderr(&["keeps 1 row,"]);
+            assert_eq!(desk.output("cat all"), format!("0 {expected}"), "{code}; {edit}");
+        }
+    }
+}
+
+#[test]
+fn a_directory_of_output_is_no_input() {
+    for before in ["", "mkdir out;", "mkdir out; touch out/1 $(seq -f out/old%g 200);"] {
+        let desk = Desk::on_one_machine();
+        desk.dir.write("write", "mkdir -p $2; ./model $1 >$2/$1");
+        desk.run(
+            &format!("{before} touch bad-3; dcrun --keep-going --subtasks runs.csv sh write {{x}} out"),
+            1,
+        );
+        desk.run("touch out/plot; rm out/3; dcrun --resume", 1);
+        desk.run("rm bad-3; echo 4 >>runs.csv; dcrun --rerun", 0).assert_stderr(&["keeps 2 rows"]);
+        assert_eq!(desk.take_computed(), "1 2 3 3 3 4");
     }
 }
 

@@ -1,0 +1,85 @@
+//! Lists the files that a directory or a shell pattern in a job's arguments stands for.
+
+use super::locate;
+use dc_model::job::JobRecord;
+use dc_model::node::tmpdir::env_value;
+use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// What a name stands for, under names that begin as it does.
+#[derive(Default, Debug)]
+pub(super) struct Members {
+    /// Those near the top come first.
+    pub files: Vec<PathBuf>,
+    pub directories: Vec<PathBuf>,
+    /// Whether the listing has stopped at its limit.
+    pub has_more: bool,
+}
+
+impl Members {
+    /// Lists at most `limit` files and directories. `None` if the name is neither a directory nor a pattern.
+    pub fn of(record: &JobRecord, name: &Path, limit: usize) -> Option<Self> {
+        let path = locate(record, name);
+        let mut unlisted = VecDeque::new();
+        match path.metadata() {
+            Ok(file) if file.is_dir() && !has_other_uses(record, &path) => {
+                unlisted.push_back(name.to_owned())
+            }
+            Ok(_) => return None,
+            Err(_) => unlisted.extend(matches_of(record, name)?.take(limit.saturating_add(1))),
+        }
+        let mut members = Self::default();
+        while let Some(name) = unlisted.pop_front() {
+            let listed = members.files.len() + members.directories.len();
+            if listed == limit {
+                members.has_more = true;
+                break;
+            }
+            let path = locate(record, &name);
+            if !path.is_dir() {
+                members.files.push(name);
+                continue;
+            }
+            // A link below the top may lead in a circle, and the files of a job's own directory are nobody's input.
+            if listed > 0 && path.is_symlink() || path.join(dc_spool::layout::JOB_FILE).is_file() {
+                continue;
+            }
+            let entries = path.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
+            let visible =
+                entries.filter(|entry| !entry.as_bytes().starts_with(b".") && entry != "__pycache__");
+            unlisted.extend(visible.take(limit - listed).map(|entry| name.join(entry)));
+            members.directories.push(name);
+        }
+        Some(members)
+    }
+}
+
+/// Whether a directory is one that holds all kinds of files: the working directory, the home, those above them, or /tmp.
+fn has_other_uses(record: &JobRecord, directory: &Path) -> bool {
+    let Ok(directory) = directory.canonicalize() else { return true };
+    let home = env_value(&record.env, "HOME").map(|home| Path::new(OsStr::from_bytes(home)));
+    let is_below = |path: &Path| matches!(path.canonicalize(), Ok(path) if path.starts_with(&directory));
+    let is_public = matches!(directory.metadata(), Ok(found) if found.mode() & nix::libc::S_ISVTX != 0);
+    is_public || is_below(&record.cwd) || home.is_some_and(is_below)
+}
+
+/// The names that a shell would put for a pattern. One without a directory or an extension is taken for arithmetic.
+fn matches_of(record: &JobRecord, name: &Path) -> Option<impl Iterator<Item = PathBuf>> {
+    let pattern = name.to_str().filter(|text| text.contains(['*', '?', '[']))?;
+    let (_, ending) = pattern.rsplit_once(['/', '.'])?;
+    if !pattern.contains('/') && !ending.starts_with(char::is_alphabetic) {
+        return None;
+    }
+    let (start, rest) = match pattern.strip_prefix("~/") {
+        Some(rest) => (Path::new("~"), rest),
+        None => (Path::new(""), pattern),
+    };
+    let base = locate(record, start);
+    let pattern = Path::new(&glob::Pattern::escape(base.to_str()?)).join(rest);
+    let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+    let paths = glob::glob_with(pattern.to_str()?, options).ok()?.flatten();
+    Some(paths.map(move |path| start.join(path.strip_prefix(&base).unwrap_or(&path))))
+}
