@@ -98,6 +98,8 @@ impl Outcome {
     /// The outcome of an MPI program that was lost with its starter, and is not rerun on top of the files it has
     /// written. The errno is EOWNERDEAD.
     pub const STARTER_DIED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 130 };
+    /// One of several equal ranks that has loaded an MPI in which it is alone. The errno is ELIBACC.
+    pub const MPI_ALONE: Self = Self::NotLaunched { stage: LaunchStage::Launcher, errno: 79 };
 
     /// The outcome of `MPI_Abort(code)`. A status that shells use for signals is stored as a negative errno, so that it
     /// is not mistaken for that signal.
@@ -200,6 +202,9 @@ impl fmt::Display for Outcome {
             }
             Self::OutOfMemory => write!(f, "out of memory"),
             &Self::NODE_LOST => f.write_str("the node is lost"),
+            &Self::MPI_ALONE => {
+                f.write_str("it loads an MPI, and is rank 0 of 1: give --mpi=native or --mpi=none")
+            }
             &Self::STARTER_DIED => f.write_str("its starter died"),
             &Self::NODE_FAILED => f.write_str("the node failed, and --no-requeue forbids a rerun"),
             Self::NotLaunched { stage: LaunchStage::Time, errno: seconds } => {

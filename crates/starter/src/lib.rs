@@ -35,7 +35,6 @@ mod usage;
 pub use control::inherited_fds::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD};
 pub use entry::{STARTER_ROLE_ARG, main};
 pub use gang::{STEP_FAILED_NOTICE, read_open_mpi_parameters};
-pub use launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE;
 pub use serve::serve;
 pub use silence::orders::is_silence_notice;
 

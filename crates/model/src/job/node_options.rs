@@ -100,7 +100,7 @@ impl OutputOpenMode {
 pub enum NodeMpiHint {
     #[default]
     Unspecified,
-    /// The job has several ranks that are not a gang: the user is warned if they load an MPI library.
+    /// The job has several ranks that are not a gang: they fail if they load an MPI library.
     Unexpected,
     /// An MPI job whose spawned processes may share cores.
     Oversubscribed,

@@ -1,11 +1,13 @@
-//! Warns about plain ranks that load an MPI library after their start: each of them is then rank 0 of 1. Only the
-//! node's first attempt is checked, at growing intervals, so that many short subtasks cost nothing.
+//! Stops plain ranks that load an MPI library after their start: each of them is then rank 0 of 1. Only the node's first
+//! attempt is checked, at growing intervals, so that many short subtasks cost nothing.
 
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
+use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
+use dc_host::sweep::kill_tree;
+use dc_model::Outcome;
 use dc_model::job::NodeMpiHint;
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
@@ -33,13 +35,14 @@ impl MpiLibraryWatch {
 }
 
 pub fn check_for_mpi_library(
-    table: &AttemptTable,
+    table: &mut AttemptTable,
     key: AttemptKey,
     now: Instant,
     control: &mut ControlSocket,
     timers: &mut StarterTimers,
 ) {
-    let Some(process) = table.get(key).and_then(AttemptEntry::running_process) else { return };
+    let Some(entry) = table.get_mut(key) else { return };
+    let Some(process) = entry.running_process() else { return };
     let mut pids = vec![process.pid];
     pids.extend(descendants(process.pid));
     for pid in &pids {
@@ -48,11 +51,19 @@ pub fn check_for_mpi_library(
             return;
         }
     }
-    for pid in &pids {
+    let has_mpi = |pid: &Pid| {
         let maps = read_proc_file(*pid, "maps");
-        if MPI_LIBRARIES.iter().any(|library| maps.contains(library)) {
+        MPI_LIBRARIES.iter().any(|library| maps.contains(library))
+    };
+    if pids.iter().any(has_mpi) {
+        // A row or a block is work of its own, and its program may load an MPI that it never uses.
+        if !entry.launch.args.is_empty() || entry.launch.block.is_some() {
             return control.send_notice(UNEXPECTED_MPI_NOTICE);
         }
+        if let Outcome::NotLaunched { stage, errno } = Outcome::MPI_ALONE {
+            entry.forced_failure = Some((stage, errno));
+        }
+        return kill_tree(process.pid);
     }
     let age = now.saturating_duration_since(process.started_at);
     let interval = (age / 4).clamp(FIRST_MPI_LIBRARY_CHECK_DELAY, MPI_LIBRARY_CHECK_INTERVAL_MAX);

@@ -31,8 +31,8 @@ use crate::messages;
 use crate::signals::SignalReceiver;
 use dc_client::replica::JobReplica;
 use dc_domain::file::DomainFile;
+use dc_model::exit;
 use dc_model::wire::StarterHello;
-use dc_model::{StopReason, exit};
 use dc_sys::mailbox::MAILBOX_RECHECK_INTERVAL;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::AsFd;
@@ -199,10 +199,7 @@ pub(crate) fn run_job_to_end<B: Backend>(
         rerun_command,
         is_resumable,
     };
-    let mut finish = run.run_until_finished();
-    if run.backend.reporter().counters.has_lone_mpi_ranks && matches!(finish, RunEnd::Job(exit::OK)) {
-        finish = RunEnd::Job(exit::DC_ERROR);
-    }
+    let finish = run.run_until_finished();
     let kept_results =
         if matches!(finish, RunEnd::Job(exit::OK)) { run.keep_unmerged_results() } else { None };
     let notify = notify.filter(|_| matches!(finish, RunEnd::Job(_)));
@@ -233,10 +230,6 @@ impl<B: Backend> RunLoop<B> {
                     self.backend.reporter().detach_status = Some(status);
                 }
                 None => {}
-            }
-            let reporter = self.backend.reporter();
-            if reporter.counters.has_lone_mpi_ranks && reporter.stop_reason.is_none() {
-                self.backend.stop(StopReason::Error);
             }
             self.first_result.update(&mut self.backend, self.domain.as_ref());
             items::update_item_pump(&mut self.backend);

@@ -109,6 +109,7 @@ pub(crate) fn should_retry(policy: &FailurePolicy, outcome: Outcome, advanced: b
 #[must_use]
 pub fn is_retryable(outcome: Outcome, advanced: bool, restart_on: RestartCauseSet) -> bool {
     let cause = match outcome {
+        Outcome::MPI_ALONE => return false,
         Outcome::Signalled(_) | Outcome::OutOfMemory => RestartCause::Signal,
         Outcome::Exited(_) if outcome.signal().is_some() && restart_on.contains(RestartCause::Signal) => {
             RestartCause::Signal

@@ -21,8 +21,6 @@ pub(crate) struct ProgressCounters {
     pub restarts: u64,
     /// The subtask that this run has done first.
     pub first_done: Option<SubtaskId>,
-    /// Whether the ranks of a plain job have loaded an MPI in which each is alone. The job then fails.
-    pub has_lone_mpi_ranks: bool,
     /// Cells of the subtasks done.
     cells_done: u64,
     /// Cells that were done before this run.

@@ -197,12 +197,6 @@ impl Reporter {
             FromStarter::Notice { text } if text.starts_with(NO_REPLICATION_NOTICE) => {}
             FromStarter::Notice { text } => {
                 let is_urgent = dc_starter::is_urgent_notice(text);
-                if text == dc_starter::UNEXPECTED_MPI_NOTICE {
-                    // A row or a block is work of its own, and its program may load an MPI that it never uses.
-                    let is_copy =
-                        |subtask: &dc_model::Subtask| subtask.args.is_empty() && subtask.block.is_none();
-                    self.counters.has_lone_mpi_ranks |= self.record.subtasks.iter().all(is_copy);
-                }
                 let text = match self.job.should_name_nodes() {
                     true => format!("{}: {text}", self.job.node_name(node)),
                     false => text.clone(),

@@ -238,7 +238,7 @@ fn ranks_that_load_an_mpi_unseen_and_alone_fail() {
         );
         test_dir.command(format!("mpicc.{}", mpi.name)).args("model.c -o model").run().assert_status(0);
         let done = test_dir.dcrun("-q -n 2 --oversubscribe").shell_kernel("exec ./m*l").run();
-        done.assert_status(125).assert_stderr_line(&["rank 0 of 1", "--mpi=native"]);
+        done.assert_status(125).assert_stderr(&["rank 0 of 1", "--mpi=native"]);
     }
 }
 
