@@ -411,6 +411,7 @@ impl<'a> Leader<'a> {
         let is_number_used = self.setup.has_other_nodes;
         let paths = generation.files.iter().map(|file| file.path.clone()).collect();
         let mut files = StoredFiles { paths, names: message.names, other_links: Vec::new() };
+        let mut is_complete = true;
         if message.step > 0 {
             let excluded = || {
                 let listing = self.patterns.list(&self.setup.cwd);
@@ -418,9 +419,12 @@ impl<'a> Leader<'a> {
                 paths.extend(self.stop_files.iter().chain(&self.setup.options.request_file).cloned());
                 paths
             };
-            self.store.add_tmpdir_files(&mut files, &self.patterns, excluded, self.link);
+            is_complete = self.store.add_tmpdir_files(&mut files, &self.patterns, excluded, self.link);
         }
-        let outcome = self.store.store(message.step, files, &opened, self.link);
+        let outcome = match is_complete {
+            true => self.store.store(message.step, files, &opened, self.link),
+            false => StoreOutcome::Failed,
+        };
         if is_number_used || outcome == StoreOutcome::Stored {
             self.step = message.step;
         }

@@ -40,24 +40,26 @@ impl<'a> GenerationStore<'a> {
         self.tmpdir_files.is_some()
     }
 
-    /// Adds the other files of a step in its TMPDIR. `excluded` gives the paths that are none of them.
+    /// Adds the other files of a step in its TMPDIR. `excluded` gives the paths that are none of them. Returns false
+    /// if some cannot be stored: a later run would then go on without them.
+    #[must_use]
     pub fn add_tmpdir_files(
         &mut self,
         files: &mut StoredFiles,
         patterns: &FilePatterns,
         excluded: impl FnOnce() -> Vec<String>,
         link: &AttemptLink,
-    ) {
-        let Some(tmpdir_files) = &self.tmpdir_files else { return };
+    ) -> bool {
+        let Some(tmpdir_files) = &self.tmpdir_files else { return true };
         let listing = tmpdir_files.list(patterns, &excluded());
         // These are copied first, which leaves the program the least time to remove one.
         files.paths.splice(..0, listing.stored_paths);
         files.other_links = listing.links;
-        if let Some(warning) = listing.warning
-            && !std::mem::replace(&mut self.has_reported_left_out, true)
-        {
-            link.notify(warning);
+        let Some(left_out) = listing.left_out else { return true };
+        if !std::mem::replace(&mut self.has_reported_left_out, true) {
+            link.notify(left_out);
         }
+        false
     }
 
     /// Stores a checkpoint for each subtask of this node, the first with the files.

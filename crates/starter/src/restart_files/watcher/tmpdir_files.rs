@@ -41,7 +41,7 @@ pub struct TmpdirListing {
     pub stored_paths: Vec<String>,
     pub links: Vec<StoredLink>,
     /// A line for the user if files are left out.
-    pub warning: Option<String>,
+    pub left_out: Option<String>,
 }
 
 impl TmpdirFiles {
@@ -89,7 +89,7 @@ impl TmpdirFiles {
                 left_out.push(inside);
             }
         }
-        listing.warning = describe_left_out(&left_out);
+        listing.left_out = describe_left_out(&left_out);
         listing
     }
 
@@ -235,7 +235,7 @@ fn describe_left_out(paths: &[&Path]) -> Option<String> {
         count => format!("{largest} and {} more", count - 1),
     };
     Some(format!(
-        "{names} {LEFT_OUT_NOTICE} if the script runs again: dc keeps 1 GiB in {FILES_MAX} files beside the restart \
-         files; write results to a shared directory"
+        "{names} {LEFT_OUT_NOTICE} if the script runs again, so this save is not stored: dc keeps 1 GiB in \
+         {FILES_MAX} files beside the restart files; write results to a shared directory"
     ))
 }

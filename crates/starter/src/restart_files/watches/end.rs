@@ -1,6 +1,5 @@
 //! Tells the watcher how its attempts have ended, and completes their reports once it has stored the last generation.
 
-use super::doubtful_exit::DoubtfulExit;
 use super::{RestartFileWatch, RestartFileWatches, asks_to_terminate};
 use crate::attempt::table::{AttemptEndReport, AttemptEntry, AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
@@ -14,6 +13,7 @@ use dc_model::wire::FileFootprint;
 use dc_model::{LaunchStage, Outcome, exit};
 use nix::libc::{SIGINT, SIGKILL, SIGTERM};
 
+pub const DOUBTFUL_EXIT_NOTICE: &str = "the program has exited after a request to save";
 const TIMED_OUT_NOTICE: &str = "the program has saved and exited before its time limit; `dcrun --resume JOB` goes on \
                                 from there, and a script with --requeue does so by itself";
 
@@ -36,7 +36,8 @@ fn classify_end(
         && (!report.stopped || watch.deferred_stops.contains(&key));
     let is_killed = entry.was_killed || report.outcome == Outcome::OutOfMemory;
     let is_by_signal = signal.is_some() && !watch.has_ended_shells && !is_exit_by_request;
-    let is_on_request = watch.may_exit_on_request(options) && !is_killed && !is_by_signal;
+    let is_slow_stop = report.outcome.is_success() && watch.may_have_stopped_slowly(options);
+    let is_on_request = (watch.may_exit_on_request(options) || is_slow_stop) && !is_killed && !is_by_signal;
     let is_by_stop_signal =
         is_stopped && !options.is_saved_by_exit && matches!(signal.map(i32::from), Some(SIGTERM | SIGINT));
     let is_clean = report.outcome.is_success() || signal.is_some() || entry.is_over_time_limit;
@@ -130,12 +131,14 @@ impl RestartFileWatches {
             && !report.stopped
             && report.outcome.is_success()
             && watch.is_leader
-            && let Some(exit) = DoubtfulExit::find(watch, options)
+            && watch.may_have_stopped_unsaved(options)
         {
-            if exit == DoubtfulExit::WithoutFiles {
-                report.outcome = Outcome::Exited(exit::DC_ERROR);
-            }
-            explanation = Some(exit.notice(options));
+            report.outcome = Outcome::Exited(exit::DC_ERROR);
+            let patterns = options.patterns.join(" and ").escape_debug().to_string();
+            explanation = Some(format!(
+                "{DOUBTFUL_EXIT_NOTICE}, and no restart file of {patterns} has appeared since: it does not count as \
+                 finished; check --checkpoint-files and --save-by"
+            ));
         }
         let is_tested = watch.test == TestStage::Killing && !report.outcome.is_success();
         report.stopped |= is_restarted || is_tested;

@@ -2,12 +2,11 @@
 //! (`start`), their stop signal for the program to save (`saving`), and their end report for the last generation to be
 //! stored (`end`).
 
-mod doubtful_exit;
 mod end;
 mod saving;
 mod start;
 
-pub use doubtful_exit::DOUBTFUL_EXIT_NOTICE;
+pub use end::DOUBTFUL_EXIT_NOTICE;
 pub use saving::pass_on_request_of_script;
 
 use crate::attempt::table::{AttemptKey, AttemptTable};
@@ -27,6 +26,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// A program that has saved on request is not asked again for so long, and gets at least so long to exit.
 const JUST_SAVED: Duration = Duration::from_secs(2);
+/// No program takes longer than this to stop on request.
+const SLOWEST_EXIT: Duration = Duration::from_secs(600);
 
 /// A program that exits within this time of saving on request has stopped because of the request.
 pub fn exit_time_after_save(grace: Duration) -> Duration {
@@ -141,6 +142,19 @@ impl RestartFileWatch {
     /// Whether an exit at this moment may be the program's response to a request to save.
     fn may_exit_on_request(&mut self, options: &RestartFileOptions) -> bool {
         self.has_ended_shells || self.asked_at.is_some() && self.may_exit_after_saving(options)
+    }
+
+    /// Whether a success may be a slow stop on request. Only a later save, or the removal of the request's file, shows that
+    /// the program has gone on with its work.
+    fn may_have_stopped_slowly(&self, options: &RestartFileOptions) -> bool {
+        let is_recent = matches!(self.answered_at, Some(at) if at.elapsed() < SLOWEST_EXIT);
+        is_recent && !self.has_saved_again && !options.removes_request_file
+    }
+
+    /// Whether a success may be a stop on request without a save that dc can see.
+    fn may_have_stopped_unsaved(&self, options: &RestartFileOptions) -> bool {
+        let is_recent = matches!(self.asked_at, Some(at) if at.elapsed() < exit_time_after_save(self.grace));
+        is_recent && self.answered_at.is_none() && !self.has_answered_before && !options.removes_request_file
     }
 
     /// Tells the user something, also in a script's standard error.

@@ -170,16 +170,22 @@ fn a_program_that_saves_again_beside_its_stop_file_is_not_restarted() {
 }
 
 #[test]
-fn an_exit_that_may_be_due_to_a_request_is_never_silent() {
+fn an_exit_that_may_be_due_to_a_request_is_never_a_success() {
     for (before, at_request, grace_s, status, notice) in [
         ("", "echo 1 >other", "600", 125, "no restart file of state has appeared"),
-        ("echo 1 >state; stored 1", ":", "600", 0, "without a new save of state"),
-        ("", "echo 1 >state; stored 1; trap - USR1; exec sleep 6", "2", 0, "if it was only slow to stop"),
+        ("echo 1 >state; stored 1", ":", "600", 125, "no restart file of state has appeared since"),
+        (
+            "[ ! -e state ] || exit 7",
+            "echo 1 >state; stored 1; trap - USR1; exec sleep 6",
+            "2",
+            7,
+            "status 7",
+        ),
     ] {
         let test_dir = with_program(&format!(
             "{before}\ntrap 'trap \"\" USR1; asked=1' USR1; until [ \"$asked\" ]; do sleep 0.02; done; {at_request}"
         ));
-        let dcrun = test_dir.dcrun("-q --checkpoint-files state --save-by USR1 ./program");
+        let dcrun = test_dir.dcrun("-q --restarts 0 --checkpoint-files state --save-by USR1 ./program");
         let dcrun = dcrun.env("DC_GRACE", grace_s).env("DC_CHECKPOINT_INTERVAL", "4");
         let _ = dcrun.run().assert_status(status).assert_stderr(&[notice]);
     }

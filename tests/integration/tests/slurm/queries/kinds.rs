@@ -469,7 +469,7 @@ fn a_script_does_not_restart_on_the_file_that_its_killed_task_had_open() {
     let site = start();
     let program = r#"[ ! -e state ] || exec wc -l <state >lines
         seq 1000 >state; until find "$1/ckpt" -name '*01.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
-        exec 3>state; seq 500 >&3; until grep -qs state .dc-saving-* 3>&-; do sleep 0.02 3>&-; done; kill -9 $$"#;
+        exec 3>state; seq 500 >&3; until head -qc 13 .dc-saving-* 2>&- 3>&- | grep -qa state 3>&-; do sleep 0.02 3>&-; done; kill -9 $$"#;
     std::fs::write(site.0.path("program"), program).unwrap();
     site.assert_output(
         "DC_GRACE=30 sbatch -Q --checkpoint-files state --wrap 'srun sh program $DC_SPOOL'",
