@@ -86,6 +86,7 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_SAVE_STATE",
     "DC_STATE_AWAITS_MERGE",
     "DC_ARRAYS_DIR",
+    "DC_HAS_TILES",
     "DC_SAVED_SETS",
     "DC_ITEMS",
     "DC_X11_NODE",

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 const START_VARIABLE: &str = "DC_START_FROM";
+const TILES_VARIABLE: &str = "DC_HAS_TILES";
 const DIRECTORY_VARIABLE: &str = "DC_ARRAYS_DIR";
 
 #[derive(Debug, Error)]
@@ -22,10 +23,6 @@ pub enum ChainError {
     NotMpi,
     #[error("--start-from: {} has no state: name the directory of an earlier run's --save-state", escaped(.0))]
     NoState(PathBuf),
-    #[error(
-        "a restart needs the state of --start-from until the job has ended: give --save-state another directory"
-    )]
-    SameDirectory,
     #[error("--save-state: cannot make {}: {source}", escaped(path))]
     Directory { path: PathBuf, source: std::io::Error },
 }
@@ -58,8 +55,14 @@ pub(crate) fn set_variable(record: &mut JobRecord, name: &str, value: impl AsRef
 
 /// Whether an entry of the environment is one that this module has set, which every later run keeps.
 pub(crate) fn is_own_variable(entry: &[u8]) -> bool {
-    let names =
-        [START_VARIABLE, SAVE_STATE_VARIABLE, AWAITS_MERGE_VARIABLE, DIRECTORY_VARIABLE, SAVED_SETS_VARIABLE];
+    let names = [
+        START_VARIABLE,
+        SAVE_STATE_VARIABLE,
+        AWAITS_MERGE_VARIABLE,
+        DIRECTORY_VARIABLE,
+        SAVED_SETS_VARIABLE,
+        TILES_VARIABLE,
+    ];
     names.iter().any(|name| value_of(entry, name).is_some())
 }
 
@@ -80,25 +83,30 @@ impl ChainOptions {
         {
             return Err(ChainError::NotMpi);
         }
-        let start = self.start_from.as_ref().map(|directory| cwd.join(directory));
-        if let Some(start) = &start {
+        if let Some(directory) = &self.start_from {
+            let start = cwd.join(directory);
             if !waits && !start.join(layout::STATE_FILE).is_file() {
-                return Err(ChainError::NoState(start.clone()));
+                return Err(ChainError::NoState(start));
             }
             set_variable(record, START_VARIABLE, start);
         }
         let Some(directory) = &self.save_state else { return Ok(()) };
         let path = cwd.join(directory);
-        let made = std::fs::create_dir_all(&path).and_then(|()| path.canonicalize());
-        let real = made.map_err(|source| ChainError::Directory { path: path.clone(), source })?;
-        if start.and_then(|start| start.canonicalize().ok()) == Some(real) {
-            return Err(ChainError::SameDirectory);
-        }
+        std::fs::create_dir_all(&path)
+            .map_err(|source| ChainError::Directory { path: path.clone(), source })?;
         set_variable(record, SAVE_STATE_VARIABLE, path);
         if !record.options.merges.is_empty() {
             set_variable(record, AWAITS_MERGE_VARIABLE, "1");
         }
         Ok(())
+    }
+}
+
+/// Notes that the user has chosen the shape of the blocks, so that neither a resume nor the kernel's library cuts others.
+pub(crate) fn keep_tiles(record: &mut JobRecord) {
+    record.options.has_tiles = true;
+    if record.options.mpi.is_some() {
+        set_variable(record, TILES_VARIABLE, "1");
     }
 }
 

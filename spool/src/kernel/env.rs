@@ -62,6 +62,8 @@ pub struct KernelEnv {
     pub checkpoint_interval: Option<Duration>,
     /// The percentage of the time that checkpoints may take.
     pub checkpoint_budget_percent: Option<f64>,
+    /// Whether the user has chosen the shape of the blocks.
+    pub has_tiles: bool,
     pub rebalances: bool,
     /// The directories of `--start-from` and `--save-state`.
     pub start_from: Option<PathBuf>,
@@ -132,6 +134,7 @@ impl KernelEnv {
             restart_from: path("DC_RESTART_FROM"),
             restart_from_older: path("DC_RESTART_FROM_OLDER"),
             progress_file: path("DC_PROGRESS"),
+            has_tiles: get("DC_HAS_TILES").is_some(),
             rebalances: get("DC_REBALANCE").is_some(),
             start_from: path("DC_START_FROM"),
             save_state: path("DC_SAVE_STATE"),

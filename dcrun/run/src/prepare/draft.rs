@@ -251,6 +251,12 @@ impl JobDraft {
         if let SubtaskSource::Pieces(map) = &self.job.work {
             map.check_output_is_free()?;
         }
+        if matches!(
+            self.job.work,
+            SubtaskSource::Domain { split: crate::request::DomainSplit::Tiles { .. }, .. }
+        ) {
+            crate::arrays::keep_tiles(&mut self.record);
+        }
         self.job.chain.apply(&mut self.record, &at.cwd, !self.job.nodes.dependencies.after.is_empty())?;
         let recording = crate::rerun::record_dcrun_job(&self.job, &mut self.record, self.list.as_ref(), at);
         self.recording = recording.map_err(Box::new)?;

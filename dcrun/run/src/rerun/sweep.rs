@@ -3,7 +3,7 @@
 use super::store::SavedInput;
 use super::{Recording, RerunError, row_key};
 use crate::prepare::ProcessEnv;
-use crate::request::{DomainSplit, NewJobRequest, SubtaskSource};
+use crate::request::{NewJobRequest, SubtaskSource};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, StdinOption};
@@ -25,8 +25,6 @@ pub(crate) fn record_dcrun_job(
 ) -> Result<Option<Recording>, RerunError> {
     let sent = Vec::from_iter(job.nodes.bcast.iter().map(|file| at.cwd.join(file)));
     crate::reuse::note_sources(record, &sent, job.nodes.dependencies != Default::default());
-    record.options.has_tiles =
-        matches!(job.work, SubtaskSource::Domain { split: DomainSplit::Tiles { .. }, .. });
     let list_file = match &job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => Some(file),
         _ => None,

@@ -47,6 +47,10 @@ pub enum ArrayError {
     MeshHalo(u16),
     #[error("dcrun's --halo and --periodic differ from the kernel's: leave them out")]
     OtherHalo,
+    #[error(
+        "the kernel takes one block for each rank, and would not get the {0} tiles of --split: give -n {0} without --rebalance, or leave out --split"
+    )]
+    OtherBlocksThanTiles(usize),
     #[error("the ranks differ in {0}: make that the same in all")]
     RanksDiffer(String),
     #[error("{0:?} is no name: use a letter, followed by at most 63 letters, digits and _")]

@@ -82,6 +82,10 @@ impl Model {
                     "it may give the rank another block, so call it before dc_block and dc_mask",
                 ));
             }
+            let tiles = blocks.of_subtasks().len();
+            if kernel.env().has_tiles && (tiles != blocks.mpi().size() || kernel.env().rebalances) {
+                return Err(ArrayError::OtherBlocksThanTiles(tiles));
+            }
             blocks.give_each_rank_one(saved.as_ref().map(SavedState::timings).unwrap_or_default());
             let block = blocks.own()[0].block;
             kernel.replace_block(block, blocks.domain().cost_in(block));

@@ -197,6 +197,7 @@ fn a_state_that_does_not_fit_is_refused() {
         ("a.pbm --save-state first true", 125, "a job without MPI"),
         ("a.pbm --save-state first --mpi=native true", 125, "has left no state"),
         ("a.pbm --halo 1 --periodic x ./stencil 4 1 0 1 1 0", 1, "differ from the kernel's"),
+        ("a.pbm --split 1x2 ./stencil 4 1 0 1 1 0", 1, "the 3 tiles of --split"),
         ("a.pbm --mpi=none --split 2 ./stencil 4 1 0 1 1 0", 1, "as an MPI job"),
     ] {
         dir.dcrun(&format!("-n 1 --domain {arguments}")).run().assert_status(status).assert_stderr(&[said]);
