@@ -85,7 +85,7 @@ impl<'a> SubtaskListBuilder<'a> {
             let is_parameter = match role {
                 ListColumnRole::Parameter => true,
                 ListColumnRole::Builtin(MEM_COLUMN) => builtin_column(name) == Some(MEM_COLUMN),
-                ListColumnRole::Builtin("cells") => self.options.uses_column(name),
+                ListColumnRole::Builtin("cells" | "cores") => self.options.uses_column(name),
                 ListColumnRole::Builtin(_) | ListColumnRole::Unnamed => false,
             };
             let variable = is_parameter.then(|| parameter_entry_prefix(name));

@@ -192,6 +192,8 @@ fn rows_and_values_reach_the_program_as_they_were_saved() {
     assert_eq!(runs("json", r#"{"v": 1.10, "s": " "}"#, "{v}[{s}]").unwrap(), "1.10[ ]");
     let wells = read_list(Some("csv"), b"cells\n0\n100\n", &options_for(&["{cells}"])).unwrap();
     assert_eq!((wells.subtasks[1].cells, wells.parameters), (100, vec![b"cells".to_vec()]));
+    let scaling = read_list(Some("csv"), b"cores\n1\n2\n", &options_for(&["{cores}"])).unwrap();
+    assert_eq!((scaling.subtasks[1].cores, scaling.parameters), (2, vec![b"cores".to_vec()]));
 }
 
 #[test]
