@@ -3,6 +3,7 @@
 use super::simulate_export::{self, ExportReplayArgs};
 use super::{CliError, state_paths};
 use dc_model::exit;
+use dc_model::syntax::text::FileText;
 use dc_sys::files::escaped;
 use dcsched::sim::sacct::looks_like_export;
 use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
@@ -57,7 +58,7 @@ pub fn read_text(input: impl Read) -> Result<String, String> {
     if read.map_err(|error| error.to_string())? as u64 > TRACE_BYTES_MAX {
         return Err(format!("it has more than {TRACE_BYTES_MAX} bytes: replay a part of it"));
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(FileText::decode(&bytes).lossy().into_owned())
 }
 
 /// Opens a file, which may be a pipe, and returns whether it is an export of sacct.

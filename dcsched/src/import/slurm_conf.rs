@@ -1,6 +1,7 @@
 //! Reads files in the syntax of slurm.conf: comments, continued lines, quotes, Include and DEFAULT lines.
 
 use super::setting::{NamedSettings, SettingList, SettingLog, SlurmSetting, is_among};
+use dc_model::syntax::text::FileText;
 use dc_sys::files::escaped;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -31,8 +32,9 @@ pub fn read_text(path: &Path) -> Result<(Rc<str>, String), String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| format!("cannot read {name}: {error}"))?;
-    if bytes.contains(&0) {
-        return Err(format!("{name} is not a text in UTF-8: name the file that Slurm reads or writes"));
+    let text = FileText::decode(&bytes).lossy();
+    if text.contains('\0') {
+        return Err(format!("{name} is not a text: name the file that Slurm reads or writes"));
     }
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!(
@@ -40,8 +42,7 @@ pub fn read_text(path: &Path) -> Result<(Rc<str>, String), String> {
             FILE_BYTES_MAX >> 20
         ));
     }
-    let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n").replace('\r', "\n");
-    Ok((name.into(), text.trim_start_matches('\u{feff}').to_owned()))
+    Ok((name.into(), text.replace("\r\n", "\n")))
 }
 
 /// The lines without comments, each joined with its continuations, and with the number of its first line.

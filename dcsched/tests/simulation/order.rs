@@ -289,7 +289,7 @@ fn schedulers_match_start_times_of_worked_example() {
 #[test]
 fn swf_parser_names_the_invalid_line() {
     let text = trace(4, &[[7, 100, 60, 2], [9, 0, 50, 1]]);
-    let read = swf::parse(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    let read = swf::parse(&text.replace('\n', "\r\n")).unwrap();
     assert_eq!(
         (read.processors, read.skipped, read.jobs[0].submitted, read.jobs[0].time_limit),
         (4, 1, 0, 100)

@@ -113,7 +113,8 @@ fn read_cron_table(file: &Path) -> Result<String, CliError> {
             "a table has at most {CRON_TEXT_BYTES_MAX} bytes: move long commands into scripts"
         )));
     }
-    let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+    let text = dc_model::syntax::text::FileText::decode(&bytes).exact().map(String::from);
+    let text = text.ok().filter(|text| !text.contains('\0'));
     text.ok_or_else(|| CliError::message("it is not UTF-8 text: save it as UTF-8"))
 }
 

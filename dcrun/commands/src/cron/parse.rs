@@ -38,8 +38,7 @@ pub(crate) fn parse_cron_table(
     zone: &str,
 ) -> Result<(Vec<ParsedCronEntry>, Vec<String>), String> {
     let mut parser = CronTableParser { vars, zone: zone.to_owned(), ..CronTableParser::default() };
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
+    for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r'))) {
         parser.parse_line(number, line.trim()).map_err(|why| format!("line {number}: {why}"))?;
     }
     match parser.options_line {
@@ -169,7 +168,7 @@ mod tests {
 
     #[test]
     fn options_apply_to_one_entry_and_variables_to_all_below() {
-        let text = "\u{feff}HOME = \"/my home\"\r\nSHELL=/bin/bash\n#DC -n 4 --overlap=queue --catch-up none -D sub\n# text\n\
+        let text = "HOME = \"/my home\"\r\nSHELL=/bin/bash\n#DC -n 4 --overlap=queue --catch-up none -D sub\n# text\n\
                     #SCRON --contiguous\n 30\t2 * *  1-5 ./bin/a x=$(date +\\%F)  b\rCRON_TZ=Asia/Tokyo\n@every 5m b";
         let (lines, ignored) = parse_cron_table(text, BTreeMap::new(), "UTC").unwrap();
         let [a, b] = &lines[..] else { panic!("{lines:?}") };

@@ -6,6 +6,7 @@ use clap::Parser;
 use dc_cli::CliError;
 use dc_model::cluster::definitions::DefinitionKey;
 use dc_model::syntax::escape::escaped;
+use dc_model::syntax::text::FileText;
 use dcrun_commands::CommandPrinter;
 use dcrun_commands::accounts::{self, ChangeRequest, Edit, EditOutcome, Entity, Verb, abbreviates};
 
@@ -186,9 +187,11 @@ impl SacctmgrCli {
     fn load(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let [cluster, file] = cluster_and_file(words, "file")?;
         let file = file.ok_or_else(|| CliError::message("load needs a file: give file=FILE"))?;
-        let read = std::fs::read_to_string(file);
-        let read = read.map_err(|why| CliError::message(format!("cannot read {}: {why}", escaped(file))))?;
-        let mut text = read.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        let unreadable =
+            |why: &dyn std::fmt::Display| CliError::message(format!("cannot read {}: {why}", escaped(file)));
+        let bytes = std::fs::read(file).map_err(|why| unreadable(&why))?;
+        let mut text =
+            FileText::decode(&bytes).exact().map_err(|why| unreadable(&why))?.replace("\r\n", "\n");
         if text.trim().is_empty() {
             return Err(CliError::message(format!("{} is empty: dump the accounts again", escaped(file))));
         }

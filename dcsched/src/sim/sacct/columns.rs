@@ -36,6 +36,7 @@ pub enum SacctColumn {
 }
 
 use SacctColumn::*;
+use dc_model::syntax::text::FileText;
 
 /// In the order of [`SacctColumn`].
 const COLUMN_NAMES: [&str; NodeList as usize + 1] = [
@@ -94,8 +95,8 @@ impl SacctColumn {
 /// Whether a file that begins with these bytes is from sacct, and not in the Standard Workload Format.
 #[must_use]
 pub fn looks_like_export(head: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(head).to_ascii_lowercase();
-    let first = text.trim_start_matches('\u{feff}').trim_start().lines().next().unwrap_or_default();
+    let text = FileText::decode(head).lossy().to_ascii_lowercase();
+    let first = text.trim_start().lines().next().unwrap_or_default();
     let data = first.split(';').next().unwrap_or_default();
     !data.is_empty() && first.contains("jobid") || data.contains('|')
 }

@@ -5,6 +5,7 @@ use super::columns::{EXPORT_HINT, SacctFields, SacctHeader};
 use super::request::ExportedRequest;
 use super::times::{parse_date, parse_duration};
 use dc_model::job::Array;
+use dc_model::syntax::text::FileText;
 use jiff::tz::TimeZone;
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read};
@@ -138,8 +139,8 @@ impl SacctExport {
                 }
                 _ => {}
             }
-            let text = String::from_utf8_lossy(&bytes);
-            let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
+            let text = FileText::decode(&bytes).lossy();
+            let line = text.trim_end_matches(['\n', '\r']);
             if line.trim_matches([' ', '\t', '|', ';']).is_empty() {
                 continue;
             }

@@ -158,7 +158,7 @@ fn parse_dcinfo(text: &str) -> Result<Vec<(String, NodeSize)>, String> {
 
 /// Parses a list of nodes in any of the three formats.
 pub fn parse_node_list(text: &str) -> Result<NodeSizes, String> {
-    let entries = match text.trim_start_matches('\u{feff}') {
+    let entries = match text {
         text if text.trim_start().starts_with('{') => parse_dcinfo(text),
         text if text.contains("NodeName=") => parse_scontrol(text),
         text => parse_sinfo(text),

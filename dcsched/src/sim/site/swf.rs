@@ -30,8 +30,7 @@ pub struct WorkloadTrace {
 pub fn parse(text: &str) -> Result<WorkloadTrace, String> {
     let mut trace = WorkloadTrace::default();
     let mut nodes = 0;
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
-    for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
+    for (number, line) in (1..).zip(text.lines()) {
         let (line, comment) = line.split_once(';').unwrap_or((line, ""));
         let header = |key: &str| comment.trim().strip_prefix(key)?.split_whitespace().next()?.parse().ok();
         trace.processors = header("MaxProcs:").unwrap_or(trace.processors);
