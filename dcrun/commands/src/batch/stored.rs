@@ -20,5 +20,6 @@ pub(crate) fn build_stored_job(
     let from = record::SubmitContext { cwd: std::env::current_dir()?, vars, scheduler, config };
     let BatchRequest { record, resource_request, .. } =
         BatchRequest::new(&script, &[], options, cluster, from)?;
+    dcrun_run::prepare::check_overwrites(&record, Default::default())?;
     Ok((resource_request, dc_spool::job::encode(&record)))
 }

@@ -43,12 +43,7 @@ const KERNEL_WORDS: [&str; 4] = [BASH_PATH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_
 #[derive(Clone, PartialEq, Eq, Default, Debug, clap::Args)]
 pub struct MapOptions {
     /// Run a shell command on pieces of the files that stand in place of KERNEL; it prints lines of KEY, tab, VALUE
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        conflicts_with_all = ["subtasks", "domain", "commands", "weights", "input", "result", "mpi"],
-        help_heading = "Work"
-    )]
+    #[arg(long, value_name = "COMMAND", help_heading = "Work")]
     pub map: Option<OsString>,
 
     /// Shrink the mapper's output on the nodes

@@ -56,11 +56,6 @@ pub(crate) fn apply(
     let Some(mut files) = job.restart_files.resolve(defaults).map_err(|error| error.to_string())? else {
         return Ok(());
     };
-    if job.options.items.is_some() {
-        return Err(
-            "workers of --items have no restart files; remove --checkpoint-files or --recipe".to_owned()
-        );
-    }
     if subtask_count > 1 && job.options.mpi.is_none() {
         check_files_are_apart(&files, "%T")
             .map_err(|why| format!("{why}, or make them one job with --mpi=native"))?;

@@ -31,8 +31,6 @@ const PIPE_WRITER_TIMEOUT_MS: u16 = 5000;
 
 #[derive(Debug, Error)]
 pub enum SkipError {
-    #[error("--skip-if-done cannot go with --detach: dcrun would not learn whether the job succeeds")]
-    Detached,
     #[error("--skip-if-done: cannot ask which steps have succeeded: {0}")]
     Scheduler(#[from] ClusterError),
     #[error("--skip-if-done: cannot use the list of the script's steps: {0}")]
@@ -146,9 +144,6 @@ pub(crate) fn decide(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<SkipDecision, SkipError> {
-    if job.is_some_and(|job| job.nodes.detach) {
-        return Err(SkipError::Detached);
-    }
     let (store, calls_log) = if let Some((script, log)) = ScriptRun::find(at).zip(log_of_run("calls", at)) {
         (DoneStepStore::Scheduler(Box::new(script)), log)
     } else if let Some(record) = SlurmJobRecord::open(at)? {

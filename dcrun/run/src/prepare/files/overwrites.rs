@@ -152,7 +152,7 @@ impl UsedFiles {
 /// Refuses a job for which dc would replace a file that it reads, or that it writes for another option.
 ///
 /// # Errors
-/// The first such file.
+/// For the first file that would be replaced.
 pub fn check_overwrites(record: &JobRecord, mut files: CommandFiles) -> Result<(), OverwriteError> {
     add_files_of_record(record, &mut files);
     let streams = &record.options.streams;
