@@ -63,7 +63,7 @@ class FreshFunction:
         function = self._function
         if function is None:
             return self._load()(*args)
-        # A nested call may run in a thread of this process meanwhile.
+        # An item that raises may have changed it.
         self._function = None
         value = function(*args)
         if not self._watch.opaque and self._watch.holds():

@@ -53,16 +53,12 @@ class Context(NamedTuple):
         if self.warning_filters != filters:
             _filters.apply(self.warning_filters, filters)
         if self.decimals != (b"" if before is None else before.decimals):
-            self.apply_decimals()
+            decimal = importlib.import_module("decimal")
+            decimal.setcontext(pickle.loads(self.decimals) if self.decimals else decimal.Context())
         if before is not None and self.cache_clearings != before.cache_clearings:
             from . import _caches
 
             _caches.apply(self.cache_clearings, before.cache_clearings)
-
-    def apply_decimals(self) -> None:
-        """Each thread has a context of its own."""
-        decimal = importlib.import_module("decimal")
-        decimal.setcontext(pickle.loads(self.decimals) if self.decimals else decimal.Context())
 
 
 class WorkerLogging:

@@ -17,8 +17,10 @@ from ._workers import Rank, Worker, Workers
 
 # A rank starts so many extra workers for any nested call, and more only for one that is deeper than all that wait there.
 _EXTRAS_FREE = 2
-# Beyond so many, a nested call runs in a thread of a worker that waits.
-_EXTRAS_MAX = 32
+# Beyond so many, it starts one only if no task or actor can go on without that.
+_EXTRAS_USUAL = 32
+# Beyond so many, the nested call fails. In a thread of a worker that waits it could change that task's state.
+_EXTRAS_MAX = 128
 # Seconds for which all tasks may wait, as for an actor, before a call starts whatever its depth.
 _STALL = 0.2
 
@@ -76,7 +78,7 @@ class Dispatcher:
             self._on_missing_module(*entry)
         for worker in self._task_workers():
             self._takes_calls(worker)
-            for call in [*map(worker.calls.__getitem__, worker.threads), *list(worker.calls.values())[:1]]:
+            for call in list(worker.calls.values())[:1]:
                 if call.time_limit and self._workers.now > call.deadline and not call.is_abandoned():
                     limit = f"{call.time_limit:g} s on {worker.rank.node}"
                     call.fail(TimeoutError(f"{call.name} has reached its time limit of {limit}"))
@@ -119,15 +121,15 @@ class Dispatcher:
         # Main workers first, whose ranks have no task that may go on at any moment.
         for rank in sorted(free, key=lambda it: sum(len(worker.calls) for worker in it.workers)):
             idle = next((worker for worker in rank.workers if worker.is_idle() and self._takes_calls(worker)), None)
-            unserved.append(rank) if idle is None else self._send_nested(idle, "run")
+            unserved.append(rank) if idle is None else self._send_nested(idle)
         for rank in unserved[: len(self._nested)]:
             self._make_room(rank)
 
-    def _send_nested(self, worker: Worker, note: str) -> None:
+    def _send_nested(self, worker: Worker) -> None:
         calls = self._nested.take(0, 1)
         if calls:
             self._computed_at = self._workers.now
-            self._workers.send(worker, note, calls)
+            self._workers.send(worker, "run", calls)
 
     def _make_room(self, rank: Rank) -> None:
         """For the first nested call, on a rank whose workers all wait."""
@@ -139,12 +141,13 @@ class Dispatcher:
         deepest = max((it.depth for worker in waiting for it in worker.calls.values()), default=0)
         if len(waiting) > _EXTRAS_FREE and call.depth <= deepest and self._workers.now < self._computed_at + _STALL:
             return
+        if len(waiting) > _EXTRAS_USUAL and any(worker.is_computing() for worker in self._workers.by_number.values()):
+            return
         if len(waiting) <= _EXTRAS_MAX:
             self._workers.start_extra(rank)
-        elif waiting:
-            why = f"{_EXTRAS_MAX} tasks wait on one core"
-            self._workers.warn(f"further nested calls share a process with a task that waits, because {why}")
-            self._send_nested(waiting[-1], "run_in_thread")
+            return
+        for refused in self._nested.take(0, 1):
+            refused.fail(RecursionError(f"{refused.name} gets no process, because {len(waiting)} tasks wait on one core: nest less deeply"))
 
     def on_done(self, number: int, answers: List[Tuple[int, bytes]]) -> None:
         worker = self._workers.by_number[number]
@@ -169,7 +172,6 @@ class Dispatcher:
         if count and kind != RETURNED:
             record(name, total / count)
         worker.is_overdue = kind == RETURNED and bool(calls)
-        worker.threads.intersection_update(calls if worker.threads else ())
         if worker.kill_at is not None:
             self._workers.look_for_abandoned_calls()
 

@@ -14,7 +14,7 @@ A note is a pickled tuple whose first element names it:
                     acted checkpoint                                 _actors.py
                     read_file write_file                             _memmaps.py
                     use_object                                       _proxies.py
-    to a worker     reply run run_in_thread act skip                 _worker.py
+    to a worker     reply run act skip                               _worker.py
                     drop free finished exit die
 
 The second element of a note that `Link.ask` sends is a number that the reply repeats.

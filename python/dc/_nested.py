@@ -14,6 +14,7 @@ from ._frames import PIECE, split_call
 from ._pack import Blob, Packed
 
 _lock = threading.Lock()
+_local = threading.local()
 
 
 def scope(token: str) -> Optional[Scope]:
@@ -21,11 +22,11 @@ def scope(token: str) -> Optional[Scope]:
     worker = _worker.current
     if worker is None or worker.token != token:
         return None
-    found: Optional[Scope] = getattr(_running.local, "scope", None)
+    found: Optional[Scope] = getattr(_local, "scope", None)
     if found is not None:
         return found
-    # Threads that a task starts count as the task of the main thread.
-    runner: _running.Runner = getattr(_running.local, "runner", worker.runner)
+    # Threads that a task starts count as that task.
+    runner = worker.runner
     with _lock:
         if not runner.call:
             raise RuntimeError("cannot schedule new futures after the task has ended")
@@ -48,7 +49,7 @@ class Nesting:
     def _serve(self) -> None:
         while True:
             scope, work = self.work.get()
-            _running.local.scope = scope
+            _local.scope = scope
             work()
             scope.hold(-1)
 

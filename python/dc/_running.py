@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import threading
 from itertools import chain
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Callable, Container, Dict, Iterator, List, Optional, Sequence, Tuple
@@ -21,7 +20,6 @@ _FUNCTIONS = 32
 _ENVELOPE_BYTE = _unpack.ENVELOPE[0]
 _IMMUTABLE = {int, float, str, bytes, bool, complex, type(None)}
 
-local = threading.local()
 # Running chunks: when each is to end, its number, its length, and its items after the first that have not started.
 _chunks: Dict[int, Tuple[float, Optional[int], int, Iterator[Any]]] = {}
 
@@ -166,10 +164,9 @@ def cut_chunks(now: float) -> Iterator[Tuple[int, int]]:
 
 
 class Runner:
-    """Runs calls one after another, in the thread that makes it."""
+    """Runs calls one after another."""
 
     def __init__(self, link: Link) -> None:
-        local.runner = self
         self._link, self._writer = link, ResultWriter(link.ask, link.tell)
         # The running call, its number, and its scope once it has submitted a call.
         self.call = b""

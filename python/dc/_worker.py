@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import gc
 import os
 import sys
@@ -25,7 +24,6 @@ _TICK = 0.02
 # Answers wait for each other at most this long.
 _BATCH = 0.002
 _RETURNED = OUTCOME.pack(RETURNED, 0)
-_RANDOM_STATES = (("random", "getstate", "setstate"), ("numpy.random", "get_state", "set_state"))
 
 current: Optional[Worker] = None
 
@@ -125,18 +123,6 @@ class Worker:
                 actor.save()
                 item = self._calls.get()
 
-    def _run_in_thread(self, number: int, call: bytes) -> None:
-        """The task that waits in this process keeps its random numbers, at least."""
-        states = [(sys.modules.get(module), get, put) for module, get, put in _RANDOM_STATES if module in sys.modules]
-        saved = [functools.partial(getattr(module, put), getattr(module, get)()) for module, get, put in states]
-        if self._context is not None and self._context.decimals:
-            self._context.apply_decimals()
-        answer = _running.Runner(self.link).run(number, call)
-        for restore in saved:
-            restore()
-        self.link.answers.append((number, answer))
-        self.link.flush()
-
     def _tick(self) -> None:
         """Nothing waits behind a long call: earlier answers are sent, and later calls are returned."""
         while not self._has_ended.wait(_TICK):
@@ -160,7 +146,6 @@ class Worker:
         notes: Dict[str, Callable[..., None]] = {
             "reply": self.link.on_reply,
             "run": self._on_run,
-            "run_in_thread": self._on_run_in_thread,
             "act": self._on_act,
             "skip": self._skipped.add,
             "drop": self._on_drop,
@@ -180,10 +165,6 @@ class Worker:
         context = self._latest_context = context or self._latest_context
         for number, call in zip(numbers, calls):
             self._calls.put((number, call, context))
-
-    def _on_run_in_thread(self, context: Optional[Context], numbers: List[int], calls: List[bytes]) -> None:
-        self._latest_context = context or self._latest_context
-        start_thread("dc task", lambda: self._run_in_thread(numbers[0], calls[0]))
 
     def _on_act(self, *note: Any) -> None:
         self._is_actor = True

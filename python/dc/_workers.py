@@ -49,8 +49,6 @@ class Worker:
         # It is in a call that takes longer than expected.
         self.is_overdue = False
         self.calls: Dict[int, Call] = {}
-        # The numbers of calls that run in further threads.
-        self.threads: Set[int] = set()
         self.load = self.call_count = self.open_scopes = self.reloads = self.failed_starts = 0
         self.context: Optional[Context] = None
         self.busy_at, self.count_seen = now, 0
@@ -62,9 +60,8 @@ class Worker:
         return self.is_ready and not (self.calls or self.is_ending or self.actor)
 
     def is_computing(self) -> bool:
-        """Of the calls that are not in threads one runs, and it is the one that may wait."""
-        in_turn = [call.is_waiting() for number, call in self.calls.items() if number not in self.threads]
-        return bool(in_turn) and not any(in_turn) or not all(self.calls[number].is_waiting() for number in self.threads)
+        """One of its calls runs, and it is the one that may wait."""
+        return bool(self.calls) and not any(call.is_waiting() for call in self.calls.values())
 
 
 class Workers:
@@ -147,7 +144,6 @@ class Workers:
         """The calls have one context."""
         numbered = dict(zip(itertools.islice(self._call_numbers, len(calls)), calls))
         worker.calls.update(numbered)
-        worker.threads.update(numbered if note == "run_in_thread" else ())
         worker.load += sum([call.weight for call in calls])
         worker.call_count += len(calls)
         if calls[0].time_limit:
@@ -175,7 +171,7 @@ class Workers:
         for worker in self.by_number.values():
             if worker.is_ending:
                 continue
-            abandoned = [number for number, call in worker.calls.items() if number not in worker.threads and call.is_abandoned()]
+            abandoned = [number for number, call in worker.calls.items() if call.is_abandoned()]
             if worker.actor is not None:
                 # An actor is not killed for the death of a task that has called it.
                 abandoned = [number for number in abandoned if worker.calls[number].future.cancelled()]

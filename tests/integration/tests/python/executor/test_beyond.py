@@ -35,9 +35,13 @@ class Nested(Case):
         for workers in (1, 2):
             pool = pool_of(workers)
             self.assertEqual(list(pool.map(fibonacci, [pool] * 9, range(9), timeout=DEADLINE))[-3:], [8, 13, 21])
-        # Each extra worker starts a Python, and 32 of them in a row take a busy machine longer than the deadline.
-        with mock.patch.object(_dispatcher, "_EXTRAS_MAX", 4):
-            self.assertEqual(pool_of(1).submit(depth, pool_of(1), 60).result(DEADLINE), 60)
+
+    def test_a_call_that_would_share_a_process_fails(self) -> None:
+        # Each extra worker starts a Python, and 128 of them in a row take a busy machine longer than the deadline.
+        with mock.patch.multiple(_dispatcher, _EXTRAS_USUAL=3, _EXTRAS_MAX=5):
+            pool = pool_of(1)
+            self.assertEqual(pool.submit(depth, pool, 5).result(DEADLINE), 5)
+            self.assertRaisesRegex(RecursionError, "nest less deeply", pool.submit(depth, pool, 60).result, DEADLINE)
 
     def test_every_way_to_wait(self) -> None:
         pool = pool_of(1)
