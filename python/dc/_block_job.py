@@ -16,9 +16,13 @@ from typing import Any, Callable, Dict, List, Sequence
 
 from . import _job
 
+# The directory is given in hexadecimal. dcrun would take its files for inputs, and refuse a resume, which writes them anew.
 _WORKER = (
-    "import json, sys; sys.path[:] = json.load(open(sys.argv[1] + '/path')); from dc._block_worker import main; main()"
+    "import json, os, sys; sys.argv[1] = os.fsdecode(bytes.fromhex(sys.argv[1])); "
+    "sys.path[:] = json.load(open(sys.argv[1] + '/path')); from dc._block_worker import main; main()"
 )
+# The jobs of 1.0.0 and earlier lack this file. They have another command, with which they go on.
+_COMMAND_MARK = "command-2"
 # In a log, progress gets a line this often.
 _LOG_SECONDS = 30
 
@@ -57,10 +61,14 @@ def run(directory: Path, domain: Path, options: List[str], shows_progress: bool,
     """Starts or resumes the job, which writes the file `results`. `dims` are the axes that it cuts."""
     with suppress(FileNotFoundError):
         (directory / "error").unlink()
+    if not (directory / "job").exists():
+        (directory / _COMMAND_MARK).touch()
+    if not (directory / _COMMAND_MARK).exists() and "--force" not in options:
+        options = [*options, "--force"]
     events, theirs = os.pipe()
     command = [_job.find_dcrun(), "--quiet", "--die-with-parent", "--mpi=none", f"--json=/dev/fd/{theirs}"]
     command += ["--continue", str(directory / "job"), "--domain", str(domain), "--split", "dynamic"]
-    command += ["--merge", f"concat:{directory / 'results'}", *options, "--", sys.executable, "-c", _WORKER, str(directory)]
+    command += ["--merge", f"concat:{directory / 'results'}", *options, "--", sys.executable, "-c", _WORKER, os.fsencode(directory).hex()]
     pipe, line = subprocess.PIPE, _ProgressLine(dims)
     said: List[str] = []
     with open(events, "rb", 0) as event_file:

@@ -11,7 +11,9 @@ import sys
 import warnings
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Callable, Dict, List, NamedTuple, Tuple
+from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
+
+from ._reads import Observer
 
 # Searching for garbage among the new modules would take a good part of a worker's start.
 _was_collecting = gc.isenabled()
@@ -46,6 +48,8 @@ class BlockTask(NamedTuple):
     is_forced: bool = False
     # The lengths of the input's chunks on them, if blocks follow those.
     chunk: Tuple[int, ...] = ()
+    # It is given if the blocks are kept.
+    observer: Optional[Observer] = None
 
     def fields(self) -> List[Any]:
         """The variables of data and arguments that lie on all cut axes."""

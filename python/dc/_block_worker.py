@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import importlib
+import json
 import math
 import os
 import pickle
@@ -15,7 +16,7 @@ import uuid
 import zlib
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
+from typing import Any, BinaryIO, Callable, Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from ._block_call import BlockCaller, Call, Windows
 from ._block_check import EdgeCheck, refuse_difference
@@ -23,6 +24,7 @@ from ._block_imports import defer_dask
 from ._block_pieces import SLAB_BYTES, Box, Piece, bounding_box, box_shape, sync, whole_box
 from ._block_settings import follow_settings
 from ._block_task import as_dataset, dcspool, numpy, read_task, xarray
+from ._reads import Reported
 
 # A rectangle is divided if its cells outside the mask take as long as so many calls of the function.
 _CALLS_PER_DIVISION = 4
@@ -119,10 +121,34 @@ def _cover(cells: Any, box: Box, steps: Sequence[int], is_divided: Callable[[Box
         yield from _cover(cells, (*box[:axis], half, *box[axis + 1:]), steps, is_divided)
 
 
+def _reporting(function: Callable[..., Any], directory: Path) -> Callable[..., Any]:
+    """A report is on disk before the block's result, and the caller reads it then or at its next start."""
+    reported: Set[str] = set()
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        value = function(*args, **kwargs)
+        if type(value) is not Reported:
+            return value
+        report = value.report
+        text = json.dumps([[*report.inherited.items(), *report.read.items()], sorted(report.written)])
+        if text not in reported:
+            reported.add(text)
+            path = directory / f"unfinished-{uuid.uuid4().hex}"
+            path.write_text(text)
+            sync(path)
+            path.rename(directory / path.name.replace("unfinished", "reads"))
+            sync(directory)
+        return value.value
+
+    return call
+
+
 class _Worker:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._task = read_task(directory)
+        if self._task.observer is not None:
+            self._task = self._task._replace(function=_reporting(self._task.observer.wrap(self._task.function), directory))
         grid = numpy.asarray(numpy.load(directory / "mask.npy", mmap_mode="r"))
         self._cells = grid if len(self._task.dims) == 2 else grid[0]
         self._windows = Windows(self._task, self._cells)

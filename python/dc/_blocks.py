@@ -12,7 +12,7 @@ import tempfile
 import threading
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Callable, Iterator, List, Mapping, Optional, Sequence, Set, Union
+from typing import Any, Callable, Iterator, List, Mapping, Optional, Sequence, Set, Tuple, Union
 
 from . import _block_input, _block_job, _changes, _job, _named_files
 from ._block_check import refuse_difference
@@ -22,7 +22,10 @@ from ._block_output import OutputFile
 from ._block_result import assemble
 from ._block_settings import write_settings
 from ._block_task import LABELLED, BlockTask, as_dataset, numpy, write_task, xarray
+from ._inputs import Inputs
 from ._keep import Digest
+from ._reads import VARIABLE, Observer, Versions
+from ._versions import is_within
 
 _HASHED_VALUES = 1 << 24
 
@@ -57,8 +60,9 @@ def map_blocks(
     task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims, widths, periodic_dims, checked.is_forced())
     _check_files_are_in_place(dataset)
     output = None if out is None else OutputFile(Path(out), map(Path, [keep or ".", *_source_files(dataset, *task.args)]))
-    place = _temporary_directory() if keep is None else _kept_directory(Path(keep).absolute(), task, cells)
-    with _deferred_termination(), place as directory:
+    place = _temporary_directory() if keep is None else _kept_directory(Path(os.path.abspath(keep)), task, cells)
+    with _deferred_termination(), place as (directory, observer):
+        task = task._replace(observer=observer)
         refuse_difference(directory, task)
         if not (directory / "results").exists():
             _compute(directory, task, cells, checked, progress)
@@ -88,11 +92,11 @@ def _raise_terminated(*_: Any) -> None:
 
 
 @contextmanager
-def _temporary_directory() -> Iterator[Path]:
+def _temporary_directory() -> Iterator[Tuple[Path, None]]:
     """In the working directory if possible, because other nodes see that."""
     directory = tempfile.mkdtemp(prefix=".dc-blocks-", dir=os.getcwd() if os.access(".", os.W_OK) else None)
     try:
-        yield Path(directory)
+        yield Path(directory), None
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
@@ -113,18 +117,16 @@ def _deferred_termination() -> Iterator[None]:
 
 
 @contextmanager
-def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Path]:
+def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Tuple[Path, Observer]]:
     """Refuses the blocks of another computation, and drops those of other inputs. See docs/formats/keep-format.md."""
     layout = [task.halo, task.periodic] if any(task.halo) else []
     attributes = getattr(task.function, "__dict__", None)
     grid = numpy.atleast_2d(cells)
-    call = _DataDigest({}).of_code([task.function, task.dataset, task.args, task.kwargs, task.dims, attributes, grid, *layout]).hex()
+    whole = _DataDigest({})
+    call = whole.of_code([task.function, task.dataset, task.args, task.kwargs, task.dims, attributes, grid, *layout]).hex()
     digest = _DataDigest({})
     function = digest.of_code([task.function, task.dims, attributes, grid, *layout]).hex()
     _changes.check_files(digest.module_files())
-    paths = _named_files.paths_in([task.function, task.args, task.kwargs], LABELLED)
-    working_directory = os.getcwd()
-    files = _named_files.versions(paths, working_directory)
     decimals = hashlib.sha256(_changes.current().decimals).hexdigest()
 
     directory.mkdir(parents=True, exist_ok=True)
@@ -133,25 +135,48 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Pa
     if not call_file.exists() and any(directory.iterdir()):
         raise FileExistsError(f"keep={directory} has other files: name a new directory")
     kept_call = call_file.exists() and call_file.read_text() or call
-    kept = json.loads(inputs_file.read_text()) if inputs_file.exists() else {"function": "", "files": {}, "outputs": [], "decimals": decimals}
+    kept = json.loads(inputs_file.read_text()) if inputs_file.exists() else {"function": "", "record": [], "decimals": decimals}
     if kept_call != call and kept["function"] != function:
         raise ValueError(f"keep={directory} has blocks of another function or mask, or another halo: remove it, or name another")
-    inputs = {path: version for path, version in files.items() if path not in kept["outputs"]}
-    if (kept_call, kept["files"], kept["decimals"]) != (call, inputs, decimals):
+    inputs = Inputs(str(directory), os.environ, whole.module_files().values())
+    names = whole.named_paths() | _named_files.paths_in([task.function, task.args, task.kwargs], LABELLED)
+    stored = inputs.record = {(kind, name): version for kind, name, version in kept["record"]}
+    # A caller that was killed has left reports, and the variables that it had are known only as a whole.
+    for read, written in _reports(directory):
+        inputs.add({key: version for key, version in read.items() if key[0] != VARIABLE})
+        if any(key[0] == VARIABLE and key not in stored for key in read):
+            stored[VARIABLE, ""] = kept["environment"]
+        for name in names:
+            if any(is_within(path, inputs.path(name)) for path in written):
+                inputs.add_output(name)
+    has_changed = inputs.begin(stored, names, whole.named_variables())
+    if has_changed or (kept_call, kept["decimals"]) != (call, decimals):
         _drop_blocks(directory)
 
-    def record(outputs: Set[str]) -> None:
+    def save() -> None:
+        record = [[*key, version] for key, version in inputs.record.items()]
         new = directory / "inputs.new"
-        new.write_text(json.dumps({"function": function, "files": inputs, "outputs": sorted(outputs), "decimals": decimals}))
+        new.write_text(json.dumps({"function": function, "record": record, "environment": inputs.version((VARIABLE, "")), "decimals": decimals}))
         new.replace(inputs_file)
+        for path in directory.glob("reads-*"):
+            path.unlink()
 
     call_file.write_text(call)
-    record(set(kept["outputs"]))
+    save()
     try:
-        yield directory
+        yield directory, whole.observer(str(directory))
     finally:
-        created = _named_files.versions(paths, working_directory).keys() - files.keys()
-        record(created.union(kept["outputs"]))
+        for report in _reports(directory):
+            inputs.add(*report)
+        inputs.look_for_outputs(is_last=True)
+        save()
+
+
+def _reports(directory: Path) -> Iterator[Tuple[Versions, List[str]]]:
+    """What calls of the function have read and written."""
+    for path in directory.glob("reads-*"):
+        read, written = json.loads(path.read_text())
+        yield {(kind, name): version for (kind, name), version in read}, written
 
 
 def _drop_blocks(directory: Path) -> None:

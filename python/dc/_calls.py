@@ -8,7 +8,7 @@ import weakref
 from concurrent.futures import CancelledError, Future, InvalidStateError
 from concurrent.futures.process import BrokenProcessPool
 from contextlib import suppress
-from typing import IO, TYPE_CHECKING, Any, Callable, Dict, List, Optional, Sequence, Set, Tuple
+from typing import IO, TYPE_CHECKING, Any, Callable, Dict, List, Mapping, Optional, Sequence, Set, Tuple
 
 from . import _future, _pack, _unpack
 from ._frames import CALL, OUTCOME, PIECE, VALUE
@@ -145,6 +145,8 @@ class Backend(abc.ABC):
     cuts: Optional[Dict[int, Callable[[int], None]]] = None
     # Whether workers are replaced after a number of calls.
     counts_calls: bool
+    # The variables with which workers start.
+    environment: Mapping[str, str]
 
     def context(self) -> Optional[Context]:
         """For a call that is submitted at this moment. None in a task, whose own context is passed on."""

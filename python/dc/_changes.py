@@ -100,12 +100,19 @@ def reloads() -> int:
 
 def check_files(files: Dict[str, str]) -> None:
     """For the files of modules: workers and the caller must not have different versions."""
-    global _is_outdated
     for name, file in files.items():
         if _imports.times.get(name, _imports.times[""]) < os.stat(file).st_mtime < time.time():
             if name in sys.modules:
                 raise OSError(f"{file} has changed since it was imported: reload the module, or start again")
-            _imports.times[name], _imports.reloads, _is_outdated = time.time(), _imports.reloads + 1, True
+            _imports.times[name] = time.time()
+            replace_workers()
+
+
+def replace_workers() -> None:
+    """Later calls get new ones, as after a reload."""
+    global _is_outdated
+    _imports.reloads += 1
+    _is_outdated = True
 
 
 def watch(on_interrupted_cell: Callable[[int], None]) -> Context:

@@ -198,7 +198,7 @@ class Executor(concurrent.futures.Executor):
         if keep is not None:
             from ._keep import Keep
 
-            kept = Keep(os.path.abspath(keep), fn, backend.initializer())
+            kept = Keep(os.path.abspath(keep), fn, backend)
         return Map(backend, fn, items, star, ChunkOptions(chunksize, self._time_limit), costs, kept).results(deadline)
 
     @staticmethod

@@ -102,6 +102,7 @@ class Hub(Backend):
             if name.startswith("on_") and name != "on_gone"
         }
 
+        self.environment = dict(os.environ)
         self._process = _job.start(workers, options)
         self._wakeups, self._waker = os.pipe()
         self._thread = threading.Thread(target=self._run, name="dc executor", daemon=True)

@@ -21,11 +21,13 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Dict, List, Optional, Sequence, Set, Tuple
 
-from . import _caches, _changes, _named_files, _pack, _proxies, _thread_values, _unpack
+from . import _caches, _changes, _named_files, _pack, _proxies, _reads, _thread_values, _unpack
 from ._calls import Backend
 from ._chunks import name_of
+from ._inputs import Inputs
 from ._map import Results
 from ._own_files import is_users
+from ._reads import Observer, Report, Reported
 from ._running import pack_result
 from ._watch import LRU_CACHE, is_lazy
 
@@ -33,10 +35,13 @@ _APPLICATION = int.from_bytes(b"dcKp", "big")
 _VERSION = 1
 _TABLE = """CREATE TABLE IF NOT EXISTS results (
     name TEXT, function BLOB, position INTEGER, arguments BLOB, value BLOB, PRIMARY KEY (name, function, position))"""
-_OUTPUTS_TABLE = "CREATE TABLE IF NOT EXISTS outputs (function BLOB, path BLOB, PRIMARY KEY (function, path))"
-_FILES_TABLE = "CREATE TABLE IF NOT EXISTS files (function BLOB, path BLOB, version TEXT, PRIMARY KEY (function, path))"
+_INPUTS_TABLE = """CREATE TABLE IF NOT EXISTS inputs (
+    function BLOB, kind TEXT, name BLOB, version TEXT, PRIMARY KEY (function, kind, name))"""
 _UNPICKLED = {"_thread", "socket", "sqlite3", *_proxies.MODULES}
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
+
+# The tokens of the executors that have run a kept map.
+_used_backends: Set[str] = set()
 
 
 class _ReleasedDigest(pickle.Pickler):
@@ -116,21 +121,38 @@ class Digest(_ReleasedDigest):
         parts.extend(Path(file).read_bytes() for _, file in sorted(self._imported_files().items()))
         return hashlib.sha256(b"".join(parts)).digest()[:16]
 
-    def paths_in_globals(self) -> Set[str]:
-        """What may be names of files in the globals that the code uses, and in the attributes of modules and classes that it names."""
+    def observer(self, keep: str) -> Observer:
+        return Observer(os.urandom(8), keep, frozenset(code.co_name for code in self._codes()))
+
+    def named_variables(self) -> Set[str]:
+        """What may be names of variables. Workers do not report those that a nested call or an actor reads."""
+        return set() if self._names().isdisjoint(("environ", "getenv")) else self._literals()
+
+    def named_paths(self) -> Set[str]:
+        """What may be names of files in the code, in the globals that it uses, and in the attributes of modules and classes that it names."""
         names = {name for name in self._names() if not name.endswith("__")}
         spaces = [(it.__globals__, names.intersection(_pack.names_in(it.__code__)[0])) for it in self._functions()]
         spaces += [(vars(it), names) for it in self._seen.values() if isinstance(it, (type, types.ModuleType))]
         values = {id(space[name]): space[name] for space, used in spaces for name in used if name in space}
         attributes = names if names.isdisjoint(("vars", "getattr", "asdict", "astuple")) and "__dict__" not in self._names() else None
-        paths: Set[str] = set()
+        paths = _named_files.possible_paths(self._literals())
         for value in values.values():
             with suppress(Exception):  # What cannot be pickled does not reach the workers either.
                 paths |= _named_files.paths_in(value, (Executor,), attributes)
         return paths
 
     def _names(self) -> Set[str]:
-        return {name for it in self._functions() for name in _names_and_texts(it.__code__)}
+        """A text may be given to `getattr`."""
+        return {name for code in self._codes() for name in (*code.co_names, *code.co_consts) if type(name) is str}
+
+    def _literals(self) -> Set[str]:
+        constants = [constant for code in self._codes() for constant in code.co_consts]
+        for constant in constants:  # The list grows meanwhile.
+            constants += constant if type(constant) in (tuple, frozenset) else ()
+        return {constant for constant in constants if type(constant) is str}
+
+    def _codes(self) -> List[types.CodeType]:
+        return [code for it in self._functions() for code in _all_code(it.__code__)]
 
     def _see_imported_modules(self) -> None:
         """A module that a function imports has the caller's state, if the caller has loaded it."""
@@ -205,11 +227,6 @@ def _all_code(code: types.CodeType) -> List[types.CodeType]:
     return [code, *(it for inner in code.co_consts if type(inner) is types.CodeType for it in _all_code(inner))]
 
 
-def _names_and_texts(code: types.CodeType) -> Set[str]:
-    """A text may be given to `getattr`."""
-    return {name for it in _all_code(code) for name in (*it.co_names, *it.co_consts) if type(name) is str}
-
-
 @functools.lru_cache(maxsize=1024)
 def _imports_of(code: types.CodeType) -> List[str]:
     """The names of what may be modules, with dots before relative ones."""
@@ -224,8 +241,9 @@ def _imports_of(code: types.CodeType) -> List[str]:
 
 
 class Keep:
-    def __init__(self, path: str, function: Any, initializer: Any) -> None:
-        self._path, self._function = path, function
+    def __init__(self, path: str, function: Any, backend: Backend) -> None:
+        self._path, self._function, self._token = path, function, backend.token
+        initializer = backend.initializer()
         digest = Digest({})
         inputs = [function, initializer]
         # The workers compute with the caller's context of `decimal`.
@@ -237,18 +255,17 @@ class Keep:
         # The digests of the first releases leave these out, and so cannot show that they are unchanged.
         self._can_migrate = not initializer and not decimals and not any(map(is_users, digest.module_files().values()))
         self._arguments: List[bytes] = []
-        self._directory = os.getcwd()
-        # What may be names of files: for all items, and for each.
-        self._common_paths = _named_files.paths_in([function, initializer])
+        self.observer = digest.observer(path)
+        self._inputs = Inputs(path, backend.environment, digest.module_files().values())
+        self._common_paths = digest.named_paths() | _named_files.paths_in([function, initializer])
+        self._variables = digest.named_variables()
+        # What may be names of files in each item, and the versions that they had when the map began.
         self._paths: List[Set[str]] = []
-        # The files that existed when the map began, and those that an earlier run of it has created.
         self._before: Dict[str, str] = {}
-        self._outputs: Set[str] = set()
-        # Those of the former that several items name.
-        self._shared: Dict[str, str] = {}
-        # What globals may name, without the files that tasks write, and the versions when the map began.
-        self._global_paths = {it for it in digest.paths_in_globals() if os.path.abspath(it) != os.path.abspath(path)}
-        self._global_versions: Dict[str, str] = {}
+        # Those that only one item names. For those that exist: that item's position, by their absolute paths.
+        self._private: Set[str] = set()
+        self._owners: Dict[str, int] = {}
+        self._missing_count = 0
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
 
     def _migrate(self, file: sqlite3.Connection, items: Sequence[Any]) -> None:
@@ -261,35 +278,49 @@ class Keep:
                 file.execute(update, (self._key[1], self._arguments[at], *released, at))
         file.commit()
 
-    def _versions(self, paths: Set[str]) -> Dict[str, str]:
-        return _named_files.versions(paths - self._outputs, self._directory)
-
-    def _inputs(self, position: int, versions: Dict[str, str]) -> bytes:
+    def _item_digest(self, position: int, versions: Dict[str, str]) -> bytes:
         """The digest of an item's arguments, followed by that of the files that they name, if there are any."""
         files = [(path, versions[path]) for path in sorted(self._paths[position]) if path in versions]
         return self._arguments[position] + (hashlib.sha256(ascii(files).encode()).digest()[:16] if files else b"")
 
-    def _check_global_files(self, file: sqlite3.Connection) -> None:
-        """Drops the function's results if a file that a global names has changed."""
-        file.execute(_FILES_TABLE)
-        rows = file.execute("SELECT path, version FROM files WHERE function = ?", self._key[1:])
-        stored = {os.fsdecode(path): version for path, version in rows}
-        self._global_paths -= {path for path, version in stored.items() if version is None}
-        self._global_versions = _named_files.versions(self._global_paths, self._directory)
-        if self._global_versions == {path: version for path, version in stored.items() if version is not None}:
-            return
-        versions = [(self._key[1], os.fsencode(path), version) for path, version in self._global_versions.items()]
-        with file:
-            file.execute("DELETE FROM files WHERE function = ? AND version IS NOT NULL", self._key[1:])
-            file.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?)", versions)
-            file.execute("DELETE FROM results WHERE name = ? AND function = ?", self._key)
+    def _check_inputs(self, file: sqlite3.Connection) -> str:
+        """Drops the function's results if an input of them all has changed, and returns which."""
+        file.execute(_INPUTS_TABLE)
+        rows = file.execute("SELECT kind, name, version FROM inputs WHERE function = ?", self._key[1:])
+        stored = {(kind, os.fsdecode(name)): version for kind, name, version in rows}
+        changed = self._inputs.begin(stored, self._common_paths, self._variables)
+        if changed:
+            with file:
+                file.execute("DELETE FROM inputs WHERE function = ?", self._key[1:])
+                file.execute("DELETE FROM results WHERE name = ? AND function = ?", self._key)
+                self._store_inputs(file, self._inputs.record)
+        return changed
 
-    def _note_written_files(self, file: sqlite3.Connection) -> None:
-        """A file that a global names and that changes while the map runs, such as a log, counts as the tasks' output."""
-        versions = _named_files.versions(self._global_paths, self._directory)
-        written = {path for path in self._global_paths if versions.get(path) != self._global_versions.get(path)}
-        self._global_paths -= written
-        file.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, NULL)", [(self._key[1], os.fsencode(path)) for path in written])
+    def _store_inputs(self, file: sqlite3.Connection, versions: _reads.Versions) -> None:
+        rows = [(self._key[1], kind, os.fsencode(name), version) for (kind, name), version in versions.items()]
+        file.executemany("INSERT OR REPLACE INTO inputs VALUES (?, ?, ?, ?)", rows)
+
+    def _sort_paths(self) -> None:
+        counts = Counter(path for paths in self._paths for path in paths)
+        self._before = self._inputs.versions(counts)
+        self._private = {path for path, count in counts.items() if count == 1}
+        self._inputs.share(counts.keys() - self._private, self._before)
+        for position, paths in enumerate(self._paths):
+            self._owners.update((self._inputs.path(path), position) for path in paths & self._private if path in self._before)
+
+    def _owner(self, key: _reads.Key) -> Optional[int]:
+        """The position of the only item that names this file, or a directory above it."""
+        path = "" if key[0] == _reads.VARIABLE else key[1]
+        while path and path not in self._owners:
+            path = path.rpartition("/")[0]
+        return self._owners.get(path)
+
+    def _take_report(self, position: int, report: Report) -> bool:
+        """Whether the item's own files are still as it has read them."""
+        own = {key for key in report.read if self._owner(key) == position}
+        self._inputs.add({key: version for key, version in report.inherited.items() if self._owner(key) is None})
+        self._inputs.add({key: version for key, version in report.read.items() if key not in own}, report.written)
+        return all(self._inputs.version(key) == report.read[key] for key in own if key[0] == _reads.FILE)
 
     def _connect(self) -> sqlite3.Connection:
         file = sqlite3.connect(self._path, timeout=60)
@@ -311,29 +342,33 @@ class Keep:
     def load(self, items: Sequence[Any], results: Results) -> List[int]:
         """Puts the stored results; returns the positions of the others."""
         self._arguments = [Digest({}).of_code(item) for item in items]
-        self._paths = [_named_files.paths_in(item) | self._common_paths for item in items]
+        self._paths = [_named_files.paths_in(item) - self._common_paths for item in items]
         kept = {}
         try:
             with closing(self._connect()) as file:
                 if self._can_migrate:
                     self._migrate(file, items)
                 (stored,) = file.execute("SELECT count(*) FROM results WHERE name = ?", self._key[:1]).fetchone()
-                self._check_global_files(file)
-                file.execute(_OUTPUTS_TABLE)
-                self._outputs = {os.fsdecode(path) for (path,) in file.execute("SELECT path FROM outputs WHERE function = ?", self._key[1:])}
-                self._before = self._versions(set().union(*self._paths))
+                changed = self._check_inputs(file)
+                self._sort_paths()
+                has_new_files = False
                 query = "SELECT position, arguments, value FROM results WHERE name = ? AND function = ?"
                 for position, arguments, value in file.execute(query, self._key):
-                    if position < len(items) and arguments == self._inputs(position, self._before):
+                    if position < len(items) and arguments == self._item_digest(position, self._before):
                         with suppress(Exception):  # A result whose class is gone, for example, is recomputed.
                             kept[position] = _unpack.unpack(value)
+                    elif position < len(items) and arguments.startswith(self._arguments[position]):
+                        has_new_files = True
         except sqlite3.Error as error:
             raise self._failure(error) from None
+        # Workers may still have the earlier content in a cache.
+        if (stored and changed or has_new_files) and self._token in _used_backends:
+            _changes.replace_workers()
+        _used_backends.add(self._token)
         if stored and items and not kept:
-            changed = f"{self._key[0]}, a value that it uses, the initializer, the arguments or their files have changed"
-            warnings.warn(f"{stored} results in {self._path} are not used: {changed}", RuntimeWarning, stacklevel=4)
-        counts = Counter(path for paths in self._paths for path in paths)
-        self._shared = {path: version for path, version in self._before.items() if counts[path] > 1}
+            changed = changed or f"{self._key[0]}, a value that it uses, the initializer, an argument or one of their files"
+            warnings.warn(f"{stored} results in {self._path} are not used: {changed} has changed", RuntimeWarning, stacklevel=4)
+        self._missing_count = len(items) - len(kept)
         results.put(list(kept), list(kept.values()))
         return [position for position in range(len(items)) if position not in kept]
 
@@ -347,6 +382,26 @@ class Keep:
     def close(self) -> None:
         self._queue.put(None)
 
+    def _store(self, file: sqlite3.Connection, pairs: List[Tuple[int, Any]]) -> List[Any]:
+        """Returns the values without their reports."""
+        outdated = {at for at, value in pairs if type(value) is Reported and not self._take_report(at, value.report)}
+        values = [value.value if type(value) is Reported else value for _, value in pairs]
+        self._missing_count -= len(pairs)
+        self._inputs.look_for_outputs(is_last=not self._missing_count)
+        paths = set().union(*(self._paths[at] for at, _ in pairs))
+        # An item may have written a file of its own. One that several name counts as it was when the map began.
+        versions = self._inputs.versions(paths & self._private)
+        for path in versions.keys() - self._before.keys():
+            self._inputs.add_output(path)
+            del versions[path]
+        versions.update((path, self._before[path]) for path in paths - self._private if path in self._before and not self._inputs.is_output(path))
+        rows = [(*self._key, at, self._item_digest(at, versions), pack_result(value)) for (at, _), value in zip(pairs, values) if at not in outdated]
+        with file:
+            self._store_inputs(file, self._inputs.news)
+            file.executemany("INSERT OR REPLACE INTO results VALUES (?, ?, ?, ?, ?)", rows)
+        self._inputs.news.clear()
+        return values
+
     def _write(self, backend: Backend, results: Results) -> None:
         """One transaction for all that has arrived during the last. A result is yielded when it is on disk."""
         try:
@@ -356,21 +411,9 @@ class Keep:
                     batch = [self._queue.get()]
                     batch += [self._queue.get() for _ in range(self._queue.qsize())]
                     pairs = [pair for chunk in batch if chunk is not None for pair in zip(*chunk)]
-                    versions = self._versions(set().union(*(self._paths[at] for at, _ in pairs)))
-                    created = versions.keys() - self._before.keys()
-                    self._outputs |= created
-                    for path in created:
-                        del versions[path]
-                    # An item may have written a file of its own. One that several name counts as it was when the map began.
-                    versions.update(self._shared)
-                    rows = ((*self._key, at, self._inputs(at, versions), pack_result(value)) for at, value in pairs)
-                    with file:
-                        # After the last result it is the caller who writes.
-                        if pairs:
-                            self._note_written_files(file)
-                        file.executemany("INSERT OR IGNORE INTO outputs VALUES (?, ?)", [(self._key[1], os.fsencode(path)) for path in created])
-                        file.executemany("INSERT OR REPLACE INTO results VALUES (?, ?, ?, ?, ?)", rows)
-                    results.put([at for at, _ in pairs], [value for _, value in pairs])
+                    # After the last result it is the caller who writes.
+                    if pairs:
+                        results.put([at for at, _ in pairs], self._store(file, pairs))
         except Exception as error:
             results.end(self._failure(error))
         finally:

@@ -97,6 +97,8 @@ class Map:
         self._order = order
         self._chunks: Optional[Chunks] = None
         chunk = Chunk(function, star, _CUT)
+        if keep is not None:
+            chunk.observer = keep.observer
         if not isinstance(items, range):
             kinds = set(map(type, chain.from_iterable(items) if star else items))
             chunk.item_types = [kind for kind in kinds if kind.__module__ == "__main__" and is_named(kind)]

@@ -1,15 +1,14 @@
-"""The files that arguments and globals name. A kept result is valid only while they are unchanged."""
+"""Finds what may be the names of files among arguments and globals. See _inputs.py."""
 
 from __future__ import annotations
 
 import os
 import pickle
-import stat
 import sys
 import types
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Dict, Iterable, Optional, Set, Tuple
+from typing import Any, Iterable, Optional, Set, Tuple
 
 from ._own_files import is_users
 from ._pack import closure_of
@@ -67,15 +66,9 @@ def paths_in(value: Any, skipped: Tuple[type, ...] = (), attributes: Optional[Se
         return set()
     texts = _Texts(skipped, attributes)
     texts.dump(value)
-    return {text for text in texts.found if 0 < len(text) < _PATH_MAX}
+    return possible_paths(texts.found)
 
 
-def versions(paths: Iterable[str], directory: str) -> Dict[str, str]:
-    """For those that are files: the size and the time of the last change."""
-    found = {}
-    for path in sorted(paths):
-        with suppress(OSError, ValueError):
-            status = os.stat(os.path.join(directory, path))
-            if stat.S_ISREG(status.st_mode):
-                found[path] = f"{status.st_size} {status.st_mtime_ns}"
-    return found
+def possible_paths(texts: Iterable[str]) -> Set[str]:
+    """Signs alone, such as "/" and "*", are separators or operators."""
+    return {text for text in texts if len(text) < _PATH_MAX and "\0" not in text and any(map(str.isalnum, text))}

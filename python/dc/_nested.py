@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import threading
 from concurrent.futures import Future
 from queue import SimpleQueue
@@ -64,6 +65,7 @@ class Scope(Backend):
     def __init__(self, worker: _worker.Worker, nesting: Nesting, runner: _running.Runner) -> None:
         self.token, self.workers, self.counts_calls = worker.token, worker.peers, worker.counts_calls
         self.growing = set()
+        self.environment = os.environ
         self._link, self._nesting, self._initializer = worker.link, nesting, worker.initializer
         self._number = next(nesting.numbers)
         self._definitions = dict(runner.definitions)

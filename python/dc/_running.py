@@ -15,6 +15,7 @@ from ._large import ResultWriter
 if TYPE_CHECKING:
     from ._link import Link
     from ._nested import Scope
+    from ._reads import Observer
 
 _FUNCTIONS = 32
 _ENVELOPE_BYTE = _unpack.ENVELOPE[0]
@@ -97,6 +98,8 @@ class Chunk:
     item_types: Sequence[type] = ()
     # In a worker: the globals that came with this. Items are packed later, when the caller may have changed those.
     global_names: Container[str] = ()
+    # It is given if the results are kept.
+    observer: Optional[Observer] = None
 
     def __init__(self, function: Any, star: bool, limit: float, reduce: Optional[Callable[[Any, Any], Any]] = None):
         self.function, self.star, self.limit, self.reduce = function, star, limit, reduce
@@ -105,7 +108,8 @@ class Chunk:
         began = perf_counter()
         results: List[Any] = []
         combined: Dict[Any, Any] = {}
-        function, error = self.function, None
+        function = self.function if self.observer is None else self.observer.wrap(self.function)
+        error = None
         rest = iter(items)
         first = [next(rest)]
         # The items were pickled together, and so will the results be, but each is to have objects of its own.

@@ -67,7 +67,7 @@ class Worker:
         self._settings.follow(context.settings, is_ready=False)
         self._logs.follow(context, is_ready=False)
         self._context = context
-        answer = self.runner.run(None, self.initializer, _without_result) if self.initializer else bytes([VALUE])
+        answer = self.runner.run(None, self.initializer, _initialize) if self.initializer else bytes([VALUE])
         self.link.flush()
         if answer[0] != VALUE:
             self.link.tell("broken", answer[OUTCOME.size :])
@@ -189,8 +189,11 @@ def _leave_shared_memory(tracker: Any) -> None:
     tracker.register, tracker.unregister = skipping(tracker.register), skipping(tracker.unregister)
 
 
-def _without_result(function: Any, args: Any, kwargs: Any) -> None:
-    function(*args, **kwargs)
+def _initialize(function: Any, args: Any, kwargs: Any) -> None:
+    from ._reads import initializing
+
+    with initializing():
+        function(*args, **kwargs)
 
 
 def guarded(work: Callable[[], None]) -> None:

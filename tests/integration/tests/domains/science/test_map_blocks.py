@@ -29,8 +29,11 @@ def statistics(block: Any, factor: Any, *, offset: int) -> Any:
 
 
 def count_cells(block: Any) -> Any:
-    """Takes a while for each cell, and notes them. Fails after the first 40 while the file `fails` exists."""
-    if os.path.exists("fails") and os.path.getsize("cells") > 40:
+    """Takes a while for each cell, and notes them. Fails after the first 40 while the file `fails` exists.
+
+    It computes that name, since a file that the code names would count as an input of kept blocks.
+    """
+    if os.path.exists("FAILS".lower()) and os.path.getsize("cells") > 40:
         raise KeyError("on purpose")
     with open("cells", "a") as file:
         file.write("." * block.size)

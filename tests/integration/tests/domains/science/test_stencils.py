@@ -259,6 +259,42 @@ class Jobs(Case):
         assert_allclose(run(field()), field() * 30)
         assert_allclose(run(field() + 1), (field() + 1) * 30)
 
+    def test_kept_blocks_follow_what_the_function_reads(self) -> None:
+        def scale(block: Any, number: int) -> Any:
+            with open("calls", "a") as file:
+                file.write(".")
+            return block * int(Path(f"gain-{number}").read_text()) * int(os.environ[f"GAIN_{number}"])
+
+        for in_file, in_variable, is_new in [(2, 1, True), (2, 1, False), (30, 1, True), (30, 5, True), (30, 5, False)]:
+            if in_variable == 1 and is_new:
+                Path("gain-1").write_text(str(in_file))
+            Path("calls").write_text("")
+            with mock.patch.dict(os.environ, GAIN_1=str(in_variable)):
+                assert_allclose(dc.map_blocks(scale, field(), [1], keep="read", workers=1), field() * in_file * in_variable)
+            self.assertEqual(bool(Path("calls").read_text()), is_new)
+
+    def test_kept_blocks_of_a_killed_caller_follow_what_the_function_reads(self) -> None:
+        script = """if True:
+            import dc, os, pathlib, sys, xarray
+            from dc import _blocks
+            if sys.argv[1] == "dies":
+                _blocks.assemble = lambda *_, **__: os._exit(0)
+            def scale(block):
+                with open("tally", "a") as file: file.write(".")
+                return block * int(pathlib.Path(f"rate-{block.ndim}").read_text())
+            print(dc.map_blocks(scale, xarray.DataArray([1]), keep=sys.argv[2], workers=1).item())"""
+
+        def run(*words: str) -> str:
+            return subprocess.run([sys.executable, "-c", script, *words], capture_output=True, text=True, check=True, timeout=120).stdout
+
+        Path("rate-1").write_text("2")
+        run("dies", "same")
+        tally = Path("tally").read_text()
+        self.assertEqual((run("lives", "same"), Path("tally").read_text()), ("2\n", tally))
+        run("dies", "edited")
+        Path("rate-1").write_text("30")
+        self.assertEqual(run("lives", "edited"), "30\n")
+
     def test_settings_of_own_modules_arrive(self) -> None:
         Path("tuning.py").write_text("GAIN = 1")
         with mock.patch("sys.path", [os.getcwd(), *sys.path]), decimal.localcontext(decimal.Context(2)):

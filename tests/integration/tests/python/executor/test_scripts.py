@@ -162,7 +162,7 @@ class Scripts(ScriptCase):
                 return config.scaled(x)
             pool = Executor(1)
             for config.SCALE in (2, 2, 3):
-                print(*pool.map(work, [1], keep="kept"), Path("log").read_text())
+                print(*list(pool.map(work, [1], keep="kept")), Path("log").read_text())
         """
         self.prints(script, "2 x | 2 x | 3 xx")
 
@@ -181,7 +181,7 @@ class Scripts(ScriptCase):
             pool = Executor(1)
             for changed in ("other", "other", "a", "b", "c", "other"):
                 Path(changed).write_text("10")
-                print(*pool.map(work, [0, 1], keep=args.keep), len(Path(NEW_LOG).read_text()))
+                print(*list(pool.map(work, [0, 1], keep=args.keep)), len(Path(NEW_LOG).read_text()))
                 Path(args.output).write_text(changed)
         """
         self.prints(script, "3 3 2 | 3 3 2 | 12 12 4 | 21 21 6 | 30 30 8 | 30 30 8")
@@ -293,7 +293,8 @@ class Ends(ScriptCase):
             class Model:
                 def __call__(self, x):
                     if x == 20:
-                        support.until(Path("gate").exists)
+                        # A file that the code names would count as an input.
+                        support.until(Path(f"gate{x}").exists)
                     with open("log", "a") as log: print(x, file=log)
                     return Model, x + len(NAMES)
             with Executor(1) as pool:
@@ -304,7 +305,177 @@ class Ends(ScriptCase):
         self.assertEqual(process.stdout.readline(), "3\n")
         process.kill()
         shown = 1 + len(process.communicate(timeout=DEADLINE)[0].split())
-        (self.place / "gate").touch()
+        (self.place / "gate20").touch()
         self.prints(script, " | ".join(map(str, range(3, 33))))
         computed = (self.place / "log").read_text().split()
         self.assertEqual([computed.count(str(x)) for x in range(shown)], [1] * shown)
+
+
+class KeptInputs(ScriptCase):
+    def follows(self, definitions: str, steps: str, expected: str) -> None:
+        """Each step changes something and runs the map in a new pool. A line has the results, and how many were computed."""
+        prelude = """
+            import functools, glob, shutil, subprocess, tempfile, warnings
+            warnings.simplefilter("ignore")
+            items, initializer = [0, 1], None
+            def write(name, number):
+                Path(name).parent.mkdir(parents=True, exist_ok=True)
+                Path(name).write_text(f"{number}\\n")
+            def read(name): return int(Path(name).read_text())
+            # dc sees no more of this than of a library that opens a file in C.
+            def read_unseen(name): return int(subprocess.check_output(["sh", "-c", 'cat "$F"'], env={"F": os.fspath(name)}))
+            def counted(item):
+                with open("calls", "a") as calls: calls.write("x")
+                return work(item)
+            def run(pool):
+                Path("calls").write_text("")
+                print(*list(pool.map(counted, items, keep="kept")), len(Path("calls").read_text()))
+        """
+        loop = f"""
+            for step in {steps.split(" | ")!r}:
+                exec(step)
+                with Executor(1, initializer=initializer) as pool: run(pool)
+        """
+        self.prints("".join(map(textwrap.dedent, (prelude, definitions, loop))), expected)
+
+    def test_files_that_code_names(self) -> None:
+        (self.place / "own.py").write_text("def name(): return 'inner'")
+        definitions = """
+            import own
+            def work(item): return read_unseen("outer") + read_unseen(own.name())
+        """
+        steps = "write('outer', 1); write('inner', 1) | write('other', 1) | write('outer', 10) | write('inner', 20) | pass"
+        self.follows(definitions, steps, "2 2 2 | 2 2 0 | 11 11 2 | 30 30 2 | 30 30 0")
+
+    def test_files_with_computed_names(self) -> None:
+        definitions = """
+            def work(item):
+                try: return read(f"in-{item}")
+                except FileNotFoundError: return 0
+        """
+        steps = "write('in-0', 1) | pass | write('in-0', 10) | write('in-1', 5) | os.remove('in-0') | pass"
+        self.follows(definitions, steps, "1 0 2 | 1 0 0 | 10 0 2 | 10 5 2 | 0 5 2 | 0 5 0")
+
+    def test_files_that_the_initializer_reads(self) -> None:
+        definitions = """
+            def initializer(): global RATE; RATE = read(f"in-{len(items)}")
+            def work(item): return RATE
+        """
+        self.follows(definitions, "write('in-2', 1) | pass | write('in-2', 10) | pass", "1 1 2 | 1 1 0 | 10 10 2 | 10 10 0")
+
+    def test_files_that_a_program_gets(self) -> None:
+        definitions = """
+            def work(item):
+                subprocess.run(f"cat in-{item} >out-{item}; echo done >>log-{len(items)}", shell=True)
+                return read(f"out-{item}")
+        """
+        steps = "write('in-0', 1); write('in-1', 2); write('log-2', 0) | pass | write('in-1', 20) | pass"
+        self.follows(definitions, steps, "1 2 2 | 1 2 0 | 1 20 2 | 1 20 0")
+
+    def test_modules_that_only_workers_import(self) -> None:
+        (self.place / "outer.py").write_text("from inner import RATE")
+        definitions = """
+            def work(item):
+                import outer
+                return outer.RATE
+        """
+        self.follows(definitions, "write('inner.py', 'RATE = 1') | pass | write('inner.py', 'RATE = 20')", "1 1 2 | 1 1 0 | 20 20 2")
+
+    def test_variables(self) -> None:
+        definitions = """
+            def work(item):
+                tempfile.gettempdir()
+                return os.environ.get("RATE", "-") + os.getenv(f"RATE_{item}", "-")
+        """
+        steps = ["pass", "os.environ.update(TMPDIR='.', OTHER='1')", "os.environ['RATE'] = 'a'", "os.environ['RATE_1'] = 'b'", "del os.environ['RATE']"]
+        self.follows(definitions, " | ".join(steps), "-- -- 2 | -- -- 0 | a- a- 2 | a- ab 2 | -- -b 2")
+
+    def test_the_whole_environment_without_the_variables_of_a_job(self) -> None:
+        definitions = "\ndef work(item): return sum(name.startswith('RATE_') for name in dict(os.environ))\n"
+        self.follows(definitions, "pass | os.environ['SSH_TTY'] = 'new' | os.environ['RATE_A'] = ''", "0 0 2 | 0 0 0 | 1 1 2")
+
+    def test_a_variable_counts_as_the_workers_have_it(self) -> None:
+        script = """
+            def work(item): return os.environ["RATE"]
+            os.environ["RATE"] = "1"
+            for _ in range(2):
+                with Executor(1) as pool:
+                    os.environ["RATE"] = "2"
+                    print(*pool.map(work, [0], keep="kept"))
+        """
+        self.prints(script, "1 | 2")
+
+    def test_directories_as_arguments(self) -> None:
+        definitions = """
+            items = ["one", Path("two")]
+            def work(item):
+                write(Path(item, "result"), 0)
+                return read_unseen(Path(item, "below", "x")) + len(os.listdir(Path(item, "below")))
+        """
+        steps = "write('one/below/x', 1); write('two/below/x', 2) | pass | write('two/below/x', 20) | write('one/below/y', 0) | pass"
+        self.follows(definitions, steps, "2 3 2 | 2 3 0 | 2 21 1 | 3 21 1 | 3 21 0")
+
+    def test_patterns_as_arguments(self) -> None:
+        definitions = """
+            items = ["a*.in", "b/**/*.in"]
+            def work(item): return sum(map(read_unseen, glob.glob(item, recursive=True)))
+            os.mkdir("run[1]"); os.chdir("run[1]")
+        """
+        steps = "write('a1.in', 1); write('b/c/1.in', 2) | write('other', 0) | write('a2.in', 5) | write('b/c/1.in', 20)"
+        self.follows(definitions, steps, "1 2 2 | 1 2 0 | 6 2 1 | 6 20 1")
+
+    def test_directories_that_the_function_lists(self) -> None:
+        definitions = """
+            def work(item):
+                # Python 3.8 does not tell the pattern of a path, and there the whole directory counts.
+                matches = (Path().glob if sys.version_info >= (3, 9) else glob.glob)(f"*.{item}")
+                return len(os.listdir(f"in-{item}")) + len(list(matches))
+        """
+        steps = "write('in-0/a', 1); write('in-1/a', 1) | write('other', 0) | write('in-1/b', 1) | write('a.0', 1)"
+        self.follows(definitions, steps, "1 1 2 | 1 1 0 | 1 2 2 | 2 2 2")
+
+    def test_outputs_and_temporary_files_are_no_inputs(self) -> None:
+        definitions = """
+            def work(item):
+                with tempfile.TemporaryDirectory(dir=".") as scratch:
+                    subprocess.run(["sh"], input=b"echo 1 >x", cwd=scratch)
+                    write(Path("results", str(item)), read(Path(scratch, "x")))
+                return read(Path("results", str(item)))
+        """
+        self.follows(definitions, "write('results/0', 5) | write('results/plot', 0) | shutil.rmtree('results')", "1 1 2 | 1 1 0 | 1 1 0")
+
+    def test_a_file_that_is_edited_while_the_map_runs(self) -> None:
+        script = """
+            import warnings
+            warnings.simplefilter("ignore")
+            def work(path):
+                value = Path(path).read_text() + Path("common").read_text()
+                Path(f"began{len(value)}").touch()
+                support.until(Path(f"gate{len(value)}").exists)
+                return value
+            for name in ("own", "common"): Path(name).write_text("a")
+            for length, edited in enumerate(["own", "common", "other"], 2):
+                with Executor(1) as pool:
+                    results = pool.map(work, ["own"], keep="kept")
+                    support.until(Path(f"began{length}").exists)
+                    Path(edited).write_text("bb")
+                    Path(f"gate{length}").touch()
+                    print(*results)
+        """
+        self.prints(script, "aa | bba | bbbb")
+
+    def test_files_that_workers_have_cached(self) -> None:
+        script = """
+            import functools, warnings
+            warnings.simplefilter("ignore")
+            @functools.lru_cache
+            def read(name): return Path(name).read_text()
+            def first(name): return read(name) + read(f"in-{len(name)}")
+            def second(name): return read(f"in-{len(name)}")
+            for name in ("own", "in-3"): Path(name).write_text("a")
+            with Executor(1) as pool:
+                for edited in ("other", "own", "in-3"):
+                    Path(edited).write_text("bb")
+                    print(next(pool.map(first, ["own"], keep="kept")), next(pool.map(second, ["abc"], keep="kept")))
+        """
+        self.prints(script, "aa a | bba a | bbbb bb")
