@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, Callable, Dict, List, Sequence
 
 from . import _job
+from ._calls import RemoteTraceback
 
 # The directory is given in hexadecimal. dcrun would take its files for inputs, and refuse a resume, which writes them anew.
 _WORKER = (
@@ -25,10 +26,6 @@ _WORKER = (
 _COMMAND_MARK = "command-2"
 # In a log, progress gets a line this often.
 _LOG_SECONDS = 30
-
-
-class RemoteTraceback(Exception):
-    """The traceback of an exception in a worker."""
 
 
 class _ProgressLine:

@@ -26,10 +26,10 @@ from ._calls import Backend
 from ._chunks import name_of
 from ._inputs import Inputs
 from ._map import Results
-from ._own_files import is_users
+from ._own_files import is_users, is_users_module
 from ._reads import Observer, Report, Reported
 from ._running import pack_result
-from ._watch import LRU_CACHE, is_lazy
+from ._watch import LRU_CACHE, all_code, is_lazy
 
 _APPLICATION = int.from_bytes(b"dcKp", "big")
 _VERSION = 1
@@ -152,7 +152,7 @@ class Digest(_ReleasedDigest):
         return {constant for constant in constants if type(constant) is str}
 
     def _codes(self) -> List[types.CodeType]:
-        return [code for it in self._functions() for code in _all_code(it.__code__)]
+        return [code for it in self._functions() for code in all_code(it.__code__)]
 
     def _see_imported_modules(self) -> None:
         """A module that a function imports has the caller's state, if the caller has loaded it."""
@@ -194,7 +194,7 @@ class Digest(_ReleasedDigest):
             return [obj.func]
         if is_lazy(obj):
             return [obj.resolve()]
-        if kind is LRU_CACHE and (obj.__module__ == "__main__" or is_users(getattr(sys.modules.get(obj.__module__), "__file__", None))):
+        if kind is LRU_CACHE and is_users_module(obj.__module__):
             return [obj.__wrapped__, *(entry[1:] for entry in _caches.results(obj))]
         of_thread = _thread_values.reduce(obj)
         if of_thread is not NotImplemented:
@@ -204,7 +204,7 @@ class Digest(_ReleasedDigest):
             return [kind.__name__]
         if kind is types.ModuleType and is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None)):
             self._seen[id(obj)] = obj
-        elif isinstance(obj, type) and is_users(getattr(sys.modules.get(obj.__module__), "__file__", None)):
+        elif isinstance(obj, type) and is_users_module(obj.__module__):
             return self._definition(obj)
         return super().persistent_id(obj)
 
@@ -223,15 +223,11 @@ class Digest(_ReleasedDigest):
         return [super()._parts(obj), [self._lenient(value) for value in values]]
 
 
-def _all_code(code: types.CodeType) -> List[types.CodeType]:
-    return [code, *(it for inner in code.co_consts if type(inner) is types.CodeType for it in _all_code(inner))]
-
-
 @functools.lru_cache(maxsize=1024)
 def _imports_of(code: types.CodeType) -> List[str]:
     """The names of what may be modules, with dots before relative ones."""
     names = []
-    for inner in _all_code(code):
+    for inner in all_code(code):
         ops = [op for op in dis.get_instructions(inner) if op.opname != "EXTENDED_ARG"]
         for level, members, op in zip(ops, ops[1:], ops[2:]):
             if op.opname == "IMPORT_NAME":

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 import pickle
-import sys
 import types
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Iterable, Optional, Set, Tuple
 
-from ._own_files import is_users
+from ._own_files import is_users_module
 from ._pack import closure_of
 
 _PATH_MAX = 4096
@@ -53,7 +52,7 @@ class _Texts(pickle.Pickler):
 def _is_record(obj: Any) -> bool:
     """Whether only the user's code reads the attributes of this object."""
     modules = [kind.__module__ for kind in type(obj).__mro__[:-1]]
-    is_own = all(it in ("__main__", "argparse", "types") or is_users(getattr(sys.modules.get(it), "__file__", None)) for it in modules)
+    is_own = all(it in ("argparse", "types") or is_users_module(it) for it in modules)
     return is_own and hasattr(obj, "__dict__")
 
 

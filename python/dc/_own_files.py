@@ -18,6 +18,10 @@ def is_users(file: Any) -> bool:
     return isinstance(file, str) and not file.startswith(_INSTALLED) and "/site-packages/" not in file and "/dist-packages/" not in file
 
 
+def is_users_module(name: str) -> bool:
+    return name == "__main__" or is_users(getattr(sys.modules.get(name), "__file__", None))
+
+
 def is_own_source(module: str, file: Any) -> bool:
     """Packages may also be installed in any other directory, as by `pip install --target`."""
     if not is_users(file) or not file.endswith(".py") or module == "dcspool":

@@ -25,7 +25,7 @@ from typing import Any, Callable, Container, Dict, Iterable, List, Optional, Set
 from . import _caches, _generators, _memmaps, _proxies, _thread_values, _unpack, _views
 from ._frames import PIECE
 from ._unpack import ENVELOPE, Body, Definitions, Reference
-from ._watch import LRU_CACHE, is_lazy
+from ._watch import LRU_CACHE, all_code, is_lazy
 
 try:
     cloudpickle: Any = importlib.import_module("cloudpickle")
@@ -59,12 +59,9 @@ def main_globals() -> Dict[str, Any]:
 @functools.lru_cache(maxsize=1024)
 def names_in(code: types.CodeType) -> Tuple[Tuple[str, ...], Tuple[str, ...]]:
     """The globals that the code and its inner functions use, and all their names, attributes included."""
-    used = {op.argval for op in dis.get_instructions(code) if "GLOBAL" in op.opname or op.opname == "LOAD_NAME"}
-    every = set(code.co_names)
-    for inner in code.co_consts:
-        if isinstance(inner, types.CodeType):
-            used.update(names_in(inner)[0])
-            every.update(names_in(inner)[1])
+    codes = all_code(code)
+    used = {op.argval for it in codes for op in dis.get_instructions(it) if "GLOBAL" in op.opname or op.opname == "LOAD_NAME"}
+    every = {name for it in codes for name in it.co_names}
     return tuple(sorted(used - {"__builtins__"})), tuple(sorted(every))
 
 

@@ -99,6 +99,11 @@ def namespace_of(owner: Any) -> Dict[str, Any]:
     return namespace
 
 
+def all_code(code: types.CodeType) -> List[types.CodeType]:
+    """With that of its inner functions."""
+    return [code, *(it for inner in code.co_consts if type(inner) is types.CodeType for it in all_code(inner))]
+
+
 def _is_small_array(value: Any) -> bool:
     is_array = type(value) is getattr(sys.modules.get("numpy"), "ndarray", None)
     return is_array and value.nbytes <= _ARRAY_BYTES_MAX and not value.dtype.hasobject
@@ -200,10 +205,7 @@ class Watch:
         if getattr(module, "__dict__", None) is not space or module is sys.modules["__main__"] or not is_users(space.get("__file__")):
             return []
         self.add_shallow(space, is_namespace=True)
-        codes = [function.__code__]
-        for code in codes:  # The list grows meanwhile.
-            codes += [inner for inner in code.co_consts if type(inner) is types.CodeType]
-        return [space.get(name) for code in codes for name in code.co_names]
+        return [space.get(name) for code in all_code(function.__code__) for name in code.co_names]
 
     def add_shallow(self, container: Any, is_namespace: bool = False) -> List[Any]:
         """Watches which members it has, and returns them."""
