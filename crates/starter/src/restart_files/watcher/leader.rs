@@ -87,7 +87,7 @@ pub fn lead(setup: &WatcherSetup, link: &mut AttemptLink) -> bool {
                     return refuse(setup, link, Ok(StartPoint::Refused));
                 }
             }
-            Err(error) => link.notify(error.to_string()),
+            Err(error) => return refuse(setup, link, Err(error.to_string())),
         }
     }
     rules.extra_files.extend(note.content().extra_files.iter().cloned());
