@@ -192,17 +192,19 @@ pub(crate) fn with_programs_sent(job: &NewJobRequest, cwd: &Path) -> Option<NewJ
     Some(sending)
 }
 
-/// Takes `-o`, which with `--map` names a directory in a store. A reducer then runs on a node, and writes there.
+/// Takes `-o`, which with `--map` names a directory in a store. With that or `--merge` a reducer runs on a node, so that
+/// they get its output and not the mappers'.
 fn take_output(cli: &mut DcrunArgs) -> Result<Option<String>, RequestError> {
+    let has_target = cli.output.is_some() || !cli.merge.is_empty();
+    if has_target && cli.map_options.map.is_some() && cli.map_options.reduce.is_some() {
+        cli.map_options.reducers.get_or_insert(1);
+    }
     let Some(given) = cli.output.take_if(|_| cli.map_options.map.is_some()) else { return Ok(None) };
     let Some(address) = store::as_address(given.as_ref()).filter(|_| cli.merge.is_empty()) else {
         return Err(map_error(
             "with --map, give either -o s3://BUCKET/DIRECTORY for a store, or --merge concat:FILE",
         ));
     };
-    if cli.map_options.reduce.is_some() {
-        cli.map_options.reducers.get_or_insert(1);
-    }
     Ok(Some(address.trim_end_matches('/').to_owned()))
 }
 

@@ -130,6 +130,8 @@ pub(crate) fn takes_printed_output(options: &JobOptions, commits_results: bool) 
         MergeKind::Table => true,
         // Unlike a table, the merged file would not show that a result is missing.
         MergeKind::Concat if commits_results => false,
+        // What was printed before a save would be missing after a restart.
+        MergeKind::Concat if options.failure.has_restart_files => false,
         // Every line would be on dcrun's output twice.
         MergeKind::Concat => merge.path != Path::new("/dev/stdout") || options.streams.stdout.is_some(),
         _ => false,

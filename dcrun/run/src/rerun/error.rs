@@ -31,9 +31,9 @@ pub enum RerunError {
     )]
     Replaced { job: String, latest: String },
     #[error(
-        "new or moved rows ({rows}) would start from the restart files of other rows, such as {file}: move those files away, or put new rows at the end"
+        "subtasks that must begin anew ({count}) would start from the restart files of an earlier job, such as {file}: move those files away"
     )]
-    ForeignRestartFiles { rows: usize, file: String },
+    OldRestartFiles { count: usize, file: String },
     #[error("{why}: dcrun --rerun {job} --all runs all again, and --force keeps what is done")]
     Outdated { job: String, why: String },
     #[error(

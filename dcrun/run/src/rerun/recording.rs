@@ -84,28 +84,24 @@ impl Recording {
         self.sent = sent.to_vec();
     }
 
-    /// Refuses a rerun in which a row would start from the restart files that another row has left under its number.
-    /// `rows` is as for [`Self::add_rows`], which comes after this.
-    pub fn check_restart_files(&self, record: &JobRecord, rows: &[(u32, u128)]) -> Result<(), RerunError> {
-        let Some((earlier, _)) = &self.earlier else { return Ok(()) };
+    /// Refuses a rerun in which work that has to begin anew would start from the restart files of an earlier job.
+    /// `begins_anew` tells that by the number of a subtask or task.
+    fn check_restart_files(record: &JobRecord, begins_anew: impl Fn(u32) -> bool) -> Result<(), RerunError> {
         let Some(options) = &record.options.node.restart_files else { return Ok(()) };
-        let Some(files) = numbered_restart_files(options, &record.cwd) else { return Ok(()) };
-        if !earlier.has_rows {
-            return Ok(());
-        }
-        let earlier_rows = RowFile::open(&earlier.file("rows"))?;
-        let unmoved: HashSet<_> =
-            earlier_rows.rows().iter().map(|stored| (stored.row.number, stored.row.key)).collect();
-        let mut foreign = Vec::new();
-        for row in rows.iter().filter(|row| !unmoved.contains(row)) {
-            foreign.extend(files.get(&row.0));
-        }
-        match foreign.first() {
+        let mut files = numbered_restart_files(options, &record.cwd).unwrap_or_default();
+        files.retain(|number, _| begins_anew(*number));
+        match files.values().next() {
             Some(file) => {
-                Err(RerunError::ForeignRestartFiles { rows: foreign.len(), file: escaped(file).to_string() })
+                Err(RerunError::OldRestartFiles { count: files.len(), file: escaped(file).to_string() })
             }
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::check_restart_files`], for a job without rows. Other ranks have other blocks.
+    pub(super) fn check_restart_files_of_ranks(&self, record: &JobRecord) -> Result<(), RerunError> {
+        let Some((earlier, order)) = &self.earlier else { return Ok(()) };
+        Self::check_restart_files(record, |_| order.all || order.options.ntasks != earlier.options.ntasks)
     }
 
     /// Adds the programs that shell code plainly names, as in `./fit`, `python3 fit.py` and `. ./setup.sh`.
@@ -206,6 +202,9 @@ impl Recording {
             if let Some(change @ Change::DuringRun(_)) = &kept.first_change {
                 return Err(refusal(change.to_string()));
             }
+            if let Some(change) = check.doubtful_change() {
+                return Err(refusal(change.to_string()));
+            }
             if kept.running(rows).any(|number| check.lacks_pipe(number)) {
                 return Err(RerunError::NeedsInput { job: label });
             }
@@ -221,6 +220,10 @@ impl Recording {
                 return Err(refusal(change.to_string()));
             }
         }
+        let is_new = |fate: &RowFate| !matches!(fate, RowFate::Kept(_) | RowFate::NotDone);
+        let new_rows = rows.iter().zip(&kept.fates).filter(|(_, fate)| is_new(fate));
+        let new_rows = HashSet::<u32>::from_iter(new_rows.map(|((number, _), _)| *number));
+        Self::check_restart_files(record, |number| new_rows.contains(&number))?;
         let sources = check.renewed_sources(Sources::of_job(record));
         sources.store_in(record);
         self.sources.clone_from(&record.options.sources);

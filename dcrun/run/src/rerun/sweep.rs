@@ -56,6 +56,8 @@ pub(crate) fn record_dcrun_job(
     });
     if is_sweep {
         add_rows(&mut recording, record)?;
+    } else {
+        recording.check_restart_files_of_ranks(record)?;
     }
     Ok(Some(recording))
 }
@@ -90,7 +92,6 @@ fn add_rows(recording: &mut Recording, record: &mut JobRecord) -> Result<(), Rer
     for (number, subtask) in (0..).zip(record.subtasks.iter()).filter(|(_, subtask)| subtask.cells > 0) {
         rows.push((number, key_of(subtask)));
     }
-    recording.check_restart_files(record, &rows)?;
     let are_kept = recording.add_rows(record, &rows, "row")?;
     record.options.rows_file = recording.rows_file().unwrap_or_default().into_os_string().into_vec();
     let running = rows.iter().zip(&are_kept).filter(|(_, is_kept)| !**is_kept);

@@ -3,7 +3,7 @@
 //! Only the date tells a file that the job has written from one that somebody has edited: the job's own writes lie
 //! between the beginning and the end of its run. That is not enough for a file that several independent subtasks name.
 
-use super::members::Members;
+use super::members::{Members, Places};
 use super::names::{
     file_of_subtask, names_of_all, output_name_matches, own_names, reads_own_stdin, shared_names, stdin_name,
 };
@@ -61,6 +61,8 @@ pub(crate) struct SourceCheck<'a> {
     /// For each name that was looked up, the name of its first file that has changed.
     known: HashMap<PathBuf, Option<PathBuf>>,
     names_of_all: Vec<PathBuf>,
+    /// For each subtask that was asked about and had files of its own at the start: one that has changed during the run.
+    rewritten: Vec<Option<PathBuf>>,
     present_pipe: Option<PipedInput>,
 }
 
@@ -95,6 +97,7 @@ impl<'a> SourceCheck<'a> {
             no_inputs,
             known: HashMap::new(),
             names_of_all: names_of_all(record),
+            rewritten: Vec::new(),
             present_pipe,
         }
     }
@@ -122,7 +125,26 @@ impl<'a> SourceCheck<'a> {
             let changed = self.has_file_changed(&name, true).then(|| name.clone());
             self.known.insert(name, changed);
         }
-        self.first_change(&own_names(self.record, number, subtask))
+        let mut names = own_names(self.record, number, subtask);
+        if let Some(change) = self.first_change(&names) {
+            return Some(change);
+        }
+        let was_present = |name: &PathBuf| {
+            matches!(self.earlier.state_of(&noted_name(self.record, name)), Some(FileState::Present { .. }))
+        };
+        names.retain(|name| was_present(name) && !self.names_of_all.contains(name));
+        if !names.is_empty() && self.record.options.mpi.is_none() {
+            self.rewritten.push(names.into_iter().find(|name| self.differs_from_note(name)));
+        }
+        None
+    }
+
+    /// A subtask's own file that has changed during the run, after [`Self::own_change`] was asked about all whose work would
+    /// be kept. If each of several subtasks has one, those are their output.
+    pub(crate) fn doubtful_change(&self) -> Option<Change> {
+        let is_output = self.rewritten.len() > 1 && self.rewritten.iter().all(Option::is_some);
+        let name = self.rewritten.iter().flatten().next().filter(|_| !is_output)?;
+        Some(Change::DuringRun(locate(self.record, name)))
     }
 
     /// Whether a subtask that has to run would lack its standard input.
@@ -218,7 +240,7 @@ impl<'a> SourceCheck<'a> {
     fn first_change(&mut self, names: &[PathBuf]) -> Option<Change> {
         for name in names {
             if !self.known.contains_key(name) {
-                let changed = match Members::of(self.record, name, usize::MAX) {
+                let changed = match Members::of(Places::of_job(self.record), name, usize::MAX) {
                     Some(members) => self.changed_member(name, &members),
                     None => self.has_file_changed(name, false).then(|| name.clone()),
                 };

@@ -1,6 +1,5 @@
 //! Lists the files that a directory or a shell pattern in a job's arguments stands for.
 
-use super::locate;
 use dc_model::job::JobRecord;
 use dc_model::node::tmpdir::env_value;
 use std::collections::VecDeque;
@@ -11,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// What a name stands for, under names that begin as it does.
 #[derive(Default, Debug)]
-pub(super) struct Members {
+pub(crate) struct Members {
     /// Those near the top come first.
     pub files: Vec<PathBuf>,
     pub directories: Vec<PathBuf>,
@@ -19,17 +18,38 @@ pub(super) struct Members {
     pub has_more: bool,
 }
 
+/// The directories from which names are looked up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Places<'a> {
+    pub cwd: &'a Path,
+    pub home: Option<&'a Path>,
+}
+
+impl<'a> Places<'a> {
+    pub fn of_job(record: &'a JobRecord) -> Self {
+        let home = env_value(&record.env, "HOME").map(|home| Path::new(OsStr::from_bytes(home)));
+        Self { cwd: &record.cwd, home }
+    }
+
+    pub fn path_of(self, name: &Path) -> PathBuf {
+        match (name.strip_prefix("~"), self.home) {
+            (Ok(in_home), Some(home)) => home.join(in_home),
+            _ => self.cwd.join(name),
+        }
+    }
+}
+
 impl Members {
     /// Lists at most `limit` files and directories. `None` if the name is neither a directory nor a pattern.
-    pub fn of(record: &JobRecord, name: &Path, limit: usize) -> Option<Self> {
-        let path = locate(record, name);
+    pub fn of(places: Places<'_>, name: &Path, limit: usize) -> Option<Self> {
+        let path = places.path_of(name);
         let mut unlisted = VecDeque::new();
         match path.metadata() {
-            Ok(file) if file.is_dir() && !has_other_uses(record, &path) => {
+            Ok(file) if file.is_dir() && !has_other_uses(places, &path) => {
                 unlisted.push_back(name.to_owned())
             }
             Ok(_) => return None,
-            Err(_) => unlisted.extend(matches_of(record, name)?.take(limit.saturating_add(1))),
+            Err(_) => unlisted.extend(matches_of(places, name)?.take(limit.saturating_add(1))),
         }
         let mut members = Self::default();
         while let Some(name) = unlisted.pop_front() {
@@ -38,7 +58,7 @@ impl Members {
                 members.has_more = true;
                 break;
             }
-            let path = locate(record, &name);
+            let path = places.path_of(&name);
             if !path.is_dir() {
                 members.files.push(name);
                 continue;
@@ -58,16 +78,15 @@ impl Members {
 }
 
 /// Whether a directory is one that holds all kinds of files: the working directory, the home, those above them, or /tmp.
-fn has_other_uses(record: &JobRecord, directory: &Path) -> bool {
+fn has_other_uses(places: Places<'_>, directory: &Path) -> bool {
     let Ok(directory) = directory.canonicalize() else { return true };
-    let home = env_value(&record.env, "HOME").map(|home| Path::new(OsStr::from_bytes(home)));
     let is_below = |path: &Path| matches!(path.canonicalize(), Ok(path) if path.starts_with(&directory));
     let is_public = matches!(directory.metadata(), Ok(found) if found.mode() & nix::libc::S_ISVTX != 0);
-    is_public || is_below(&record.cwd) || home.is_some_and(is_below)
+    is_public || is_below(places.cwd) || places.home.is_some_and(is_below)
 }
 
 /// The names that a shell would put for a pattern. One without a directory or an extension is taken for arithmetic.
-fn matches_of(record: &JobRecord, name: &Path) -> Option<impl Iterator<Item = PathBuf>> {
+fn matches_of(places: Places<'_>, name: &Path) -> Option<impl Iterator<Item = PathBuf> + use<>> {
     let pattern = name.to_str().filter(|text| text.contains(['*', '?', '[']))?;
     let (_, ending) = pattern.rsplit_once(['/', '.'])?;
     if !pattern.contains('/') && !ending.starts_with(char::is_alphabetic) {
@@ -77,7 +96,7 @@ fn matches_of(record: &JobRecord, name: &Path) -> Option<impl Iterator<Item = Pa
         Some(rest) => (Path::new("~"), rest),
         None => (Path::new(""), pattern),
     };
-    let base = locate(record, start);
+    let base = places.path_of(start);
     let pattern = Path::new(&glob::Pattern::escape(base.to_str()?)).join(rest);
     let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
     let paths = glob::glob_with(pattern.to_str()?, options).ok()?.flatten();

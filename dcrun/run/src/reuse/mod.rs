@@ -11,6 +11,7 @@ mod pipe;
 mod sources;
 
 pub(crate) use check::{Change, SourceCheck};
+pub(crate) use members::{Members, Places};
 pub(crate) use names::{names_in_arguments, names_in_word, output_name_matches};
 pub(crate) use output::OutputFile;
 pub(crate) use pipe::peek_piped_input;

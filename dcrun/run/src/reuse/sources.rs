@@ -3,7 +3,7 @@
 //! The cost of this does not grow with the job: only its first names are looked up, and only small files are read.
 
 use super::OutputFile;
-use super::members::Members;
+use super::members::{Members, Places};
 use super::names::{own_names, shared_names};
 use super::pipe::PipedInput;
 use dc_client::history::JobLogPath;
@@ -151,7 +151,7 @@ impl Sources {
                     }
                     FileState::Present { len: file.len(), modified_ns: modified_ns(&file), hash }
                 }
-                _ if let Some(members) = Members::of(record, &name, room) => {
+                _ if let Some(members) = Members::of(Places::of_job(record), &name, room) => {
                     let count = if members.has_more { None } else { Some(members.files.len()) };
                     names.extend(members.files);
                     FileState::Members(count)
@@ -216,12 +216,7 @@ impl FileState {
 /// The file that a shell would take for a name. The system's programs differ between hosts, so they do not count.
 pub(crate) fn locate(record: &JobRecord, name: &Path) -> PathBuf {
     let variable = |name| env_value(&record.env, name).map(OsStr::from_bytes);
-    if let Ok(in_home) = name.strip_prefix("~")
-        && let Some(home) = variable("HOME")
-    {
-        return Path::new(home).join(in_home);
-    }
-    let path = record.cwd.join(name);
+    let path = Places::of_job(record).path_of(name);
     let bytes = name.as_os_str().as_bytes();
     let may_be_command = bytes.first().is_some_and(u8::is_ascii_alphabetic) && !bytes.contains(&b'/');
     if !may_be_command || path.exists() {

@@ -10,7 +10,7 @@ use crate::messages;
 use crate::prepare::step::StdoutKind;
 use crate::prepare::{ProcessEnv, find_kernel};
 use crate::request::{NewJobRequest, RunOptions, Verbosity};
-use crate::reuse::{OutputFile, names_in_word, output_name_matches, peek_piped_input};
+use crate::reuse::{Members, OutputFile, Places, names_in_word, output_name_matches, peek_piped_input};
 use crate::signals::has_received;
 use dc_client::ClusterError;
 use dc_model::cluster::script_run::DoneStep;
@@ -28,6 +28,7 @@ use thiserror::Error;
 
 /// How long the writer of a step's standard input gets to finish.
 const PIPE_WRITER_TIMEOUT_MS: u16 = 5000;
+const READ_MEMBERS_MAX: usize = 128;
 
 #[derive(Debug, Error)]
 pub enum SkipError {
@@ -122,6 +123,7 @@ pub(crate) struct SkippableStep {
     program: u64,
     /// The files that the arguments may name, each with its fingerprint at the step's start.
     named_files: Vec<(PathBuf, Option<String>)>,
+    cwd: PathBuf,
     /// The pattern of `-o`, with its directory.
     output: Option<PathBuf>,
     merged_files: Vec<PathBuf>,
@@ -198,6 +200,7 @@ pub(crate) fn decide(
         tmpdir: identify_used_tmpdir(at).unwrap_or(0),
         program: job.and_then(|job| hash_program(job, at)).unwrap_or(0),
         named_files: named_files(kernel, &cwd),
+        cwd,
         output,
         temporary_file_count: count_temporary_files(at),
         began: Instant::now(),
@@ -282,7 +285,7 @@ impl SkippableStep {
     fn record(&self, at: &ProcessEnv) -> Result<(), SkipError> {
         let mut read_files = 0;
         for (bit, (path, at_start)) in self.named_files.iter().enumerate() {
-            if at_start.is_some() && file_fingerprint(path) == *at_start {
+            if at_start.is_some() && fingerprint(path, &self.cwd) == *at_start {
                 read_files |= 1 << bit;
             }
         }
@@ -352,11 +355,31 @@ fn named_files(kernel: &[OsString], cwd: &Path) -> Vec<(PathBuf, Option<String>)
     let names = kernel.iter().skip(1).flat_map(|word| names_in_word(word.as_bytes()));
     let mut files = Vec::new();
     for name in names.take(u128::BITS as usize) {
-        let path = cwd.join(name);
-        let fingerprint = file_fingerprint(&path);
-        files.push((path, fingerprint));
+        let fingerprint = fingerprint(&name, cwd);
+        files.push((name, fingerprint));
     }
     files
+}
+
+/// What shows a change of a file, or of the files of a directory or pattern. Only the first of those are read.
+fn fingerprint(name: &Path, cwd: &Path) -> Option<String> {
+    let home = std::env::home_dir();
+    let places = Places { cwd, home: home.as_deref() };
+    let Some(mut members) = Members::of(places, name, usize::MAX) else {
+        return file_fingerprint(&places.path_of(name));
+    };
+    members.files.sort();
+    let mut text = String::new();
+    for (index, member) in members.files.iter().enumerate() {
+        let path = places.path_of(member);
+        let Ok(file) = path.metadata() else { continue };
+        let state = match index < READ_MEMBERS_MAX {
+            true => file_fingerprint(&path).unwrap_or_default(),
+            false => format!("{} {:?}", file.len(), file.modified().ok()),
+        };
+        text.push_str(&format!("{:?} {state}\n", member.file_name()));
+    }
+    (!text.is_empty()).then(|| hash64(text.as_bytes()).to_string())
 }
 
 /// The number of the files of a pattern plus their bytes, which shrinks if one is removed or emptied.

@@ -44,6 +44,8 @@ fn no_option_replaces_a_file_of_the_job() {
         ("--map ./model -e inputs/part inputs/part", "input"),
         ("--domain sea.zarr -o sea.zarr/0.0 ./model", "part of the job's domain"),
         ("--map ./model --merge concat:model data", "program"),
+        ("--checkpoint-files data -o data ./model", "restart file"),
+        ("-o in.1 sh -c 'cat ./in.*'", "arguments"),
         ("--json=new -o inputs/../new ./model", "--json"),
         ("-n 2 -o new.%T --merge table:new.1 ./model", "--merge"),
     ] {

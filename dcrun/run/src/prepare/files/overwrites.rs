@@ -4,7 +4,7 @@
 use crate::own_descriptor::resolve_descriptor;
 use crate::prepare::kernel::program;
 use crate::request::{NewJobRequest, RunOptions, SubtaskSource};
-use crate::reuse::{locate, names_in_arguments};
+use crate::reuse::{Members, Places, locate, names_in_arguments};
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, SubtaskId};
@@ -201,7 +201,12 @@ pub fn check_overwrites(record: &JobRecord, mut files: CommandFiles) -> Result<(
     }
     // A large sweep has many names, which are looked up only if something would be lost.
     if files.reads_arguments && !with_content.is_empty() {
-        for name in names_in_arguments(record) {
+        let mut names = Vec::from_iter(names_in_arguments(record));
+        let patterns = names.iter().filter(|name| !locate(record, name).exists());
+        let matches = patterns.filter_map(|name| Members::of(Places::of_job(record), name, usize::MAX));
+        let matches = Vec::from_iter(matches.flat_map(|members| members.files));
+        names.extend(matches);
+        for name in names {
             if let Ok(file) = locate(record, &name).metadata()
                 && let Some((option, path)) = with_content.remove(&(file.dev(), file.ino()))
             {
@@ -236,6 +241,13 @@ fn add_files_of_record(record: &JobRecord, files: &mut CommandFiles) {
         && Path::new(&container.image).is_file()
     {
         files.reads.push(("the job's container image", container.image.clone().into()));
+    }
+    for pattern in options.node.restart_files.iter().flat_map(|files| &files.patterns) {
+        let path = record.cwd.join(pattern);
+        // A directory of saves may hold logs too.
+        if !path.is_dir() {
+            files.reads.push(("a restart file of the job", path));
+        }
     }
     if let OriginalStdin::File { path, .. } = &options.streams.original_stdin {
         files.reads.push(("the job's standard input", path.clone()));

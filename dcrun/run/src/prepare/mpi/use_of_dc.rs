@@ -34,13 +34,15 @@ pub(super) fn is_unaware_of_dc(
     !runs_dc_library(job, &words, scripts, paths)
 }
 
-/// Whether a program seems to commit its results. What it prints must then not stand in for one that is missing.
+/// Whether a program seems to commit its results, or to go on from checkpoints. What one attempt prints must then not
+/// stand in for a result.
 pub(super) fn commits_results(job: &NewJobRequest, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> bool {
     let words = wrapped::candidate_program_words(&job.kernel, scripts, paths).unwrap_or_default();
     let mentions = |text: &str| {
         words.iter().any(|word| word.contains(text)) || wrapped::mentions(&job.kernel, scripts, text)
     };
-    mentions("dcspool") && mentions("result") || runs_dc_library(job, &words, scripts, paths)
+    mentions("dcspool") && (mentions("result") || mentions("restore"))
+        || runs_dc_library(job, &words, scripts, paths)
 }
 
 fn runs_dc_library(

@@ -142,7 +142,7 @@ impl EarlierWork<'_> {
             }
             keeps_finished |= is_kept;
         }
-        if has_work && let Some(change) = sources.shared_change(&[]) {
+        if has_work && let Some(change) = sources.shared_change(&[]).or_else(|| sources.doubtful_change()) {
             return Err(change.into());
         }
         if let Some(why) = crate::map::resume::outdated_work(record, self.state) {

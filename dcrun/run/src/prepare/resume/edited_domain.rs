@@ -78,6 +78,11 @@ pub(crate) fn apply_domain_edit(
             "blocks with a halo depend on each other: remove the job's directory to compute all again",
         ));
     }
+    if record.options.failure.has_restart_files {
+        return Err(refuse(
+            "the program would go on from its restart files: remove those and the job's directory",
+        ));
+    }
     let (Some(blocks), Some(found)) = (&old.blocks, check_domain_unchanged(record, true)?) else {
         return Err(refuse(
             "the job was not started by --continue: remove its directory to compute all again",

@@ -8,7 +8,7 @@ use crate::prepare::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs
 use crate::request::{NewJobRequest, SubtaskSource};
 use dc_domain::{DomainSelection, file};
 use dc_model::args::SubtaskArgEntry;
-use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget, OriginalStdin};
+use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget, OriginalStdin, StdinOption};
 use dc_model::syntax::shell::quoted;
 use dc_spool::layout;
 use dc_spool::spool::Spool;
@@ -155,6 +155,12 @@ fn directory_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -
 
 /// A resume opens the file of the first run again, whatever its own standard input is.
 fn stdin_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    if let [StdinOption::File(stored), StdinOption::File(given)] =
+        [&record.options.streams.stdin, &typed.options.streams.stdin]
+        && stored != given
+    {
+        return Some(("another -i", quoted_line(&[stored]), quoted_line(&[given])));
+    }
     let OriginalStdin::File { path: stored, .. } = &record.options.streams.original_stdin else {
         return None;
     };

@@ -289,9 +289,10 @@ fn no_row_starts_from_the_restart_files_of_another() {
             "chmod +x save; sh rows 2; {command}; sh rows 3; dcrun --rerun; dcctl wait last"
         ));
         for rerun in ["sh rows 0 3; dcrun --rerun", "dcrun --rerun --all"] {
-            desk.run(rerun, 125).assert_stderr(&["rows (3) would start from the restart files", "state.0"]);
+            desk.run(rerun, 125).assert_stderr(&["(3) would start from the restart files", "state.0"]);
         }
         assert_eq!(desk.output("rm state.*; dcrun --rerun >/dev/null; cat state.*"), "0 1 2 3", "{command}");
+        desk.run("dcrun --rerun --all", 125).assert_stderr(&["(4) would start from the restart files"]);
     }
 }
 

@@ -77,7 +77,7 @@ fn a_corrected_input_of_a_failed_row_and_the_jobs_own_files_hinder_no_resume() {
         desk.dir.write("notes", "#!/bin/sh\necho $1 | tee -a new >$1.out; ./show $1\n");
         desk.run(
             &format!(
-                "{FILES}; chmod +x notes; echo >a.out; dcrun {MERGED} ./notes {{file}} new {{file}}.out"
+                "{FILES}; chmod +x notes; touch a.out b.out c.out; dcrun {MERGED} ./notes {{file}} new {{file}}.out"
             ),
             1,
         );
@@ -98,6 +98,50 @@ fn an_edit_of_the_input_of_all_while_the_job_runs_is_refused() {
         }
         assert_eq!(desk.output("dcrun --rerun --all; cat all"), "7 7 7");
     }
+}
+
+#[test]
+fn an_edit_of_a_finished_rows_input_while_the_job_runs_is_refused() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("edit", "[ $1 != c ] || echo 7 >a; ./show $1");
+    desk.run(&format!("{FILES}; dcrun {MERGED} sh edit {{file}}"), 1);
+    for option in ["--resume", "--rerun"] {
+        desk.run(&format!("dcrun {option}"), 125).assert_stderr(&["a has changed while the job ran"]);
+    }
+}
+
+#[test]
+fn a_continued_job_takes_no_other_file_of_standard_input() {
+    let desk = Desk::on_one_machine();
+    desk.run(&format!("{FILES}; dcrun --continue job -i c grep -v bad"), 1);
+    desk.run("dcrun --continue job -i a grep -v bad", 125).assert_stderr(&["another -i"]);
+}
+
+#[test]
+fn a_merge_gets_reduced_lines() {
+    let desk = Desk::on_one_machine();
+    let job = "printf 'k\\t1\\n' | tee a >b; dcrun --map cat --reduce sum --merge concat:all a b >/dev/null";
+    assert_eq!(desk.output(&format!("{job}; cat all")), "k 2");
+}
+
+#[test]
+fn output_since_a_restart_does_not_stand_in_for_a_result() {
+    let desk = Desk::on_one_machine();
+    for job in ["--checkpoint-files state echo 1", "sh -c 'dcspool restore; echo 1'"] {
+        desk.run(&format!("! dcrun --merge concat:all {job} && test ! -e all"), 0);
+    }
+}
+
+#[test]
+fn a_finished_step_runs_again_if_its_directory_or_pattern_has_changed() {
+    let desk = Desk::on_cluster();
+    let script = "#!/bin/sh
+        mkdir -p in; echo ${SLURM_RESTART_COUNT:-0} >in/a
+        dcrun --skip-if-done -o by-directory grep -rh . in
+        dcrun --skip-if-done -o by-pattern sh -c 'cat in/*'
+        [ -e again ] || { touch again; dcctl requeue $DC_JOB_ID; sleep 600; }";
+    desk.dir.write("job", script);
+    assert_eq!(desk.output("dcbatch -W --requeue job >/dev/null; cat by-*"), "1 1");
 }
 
 #[test]
