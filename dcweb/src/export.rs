@@ -6,7 +6,7 @@ use crate::job::timeline::{TIMELINE_WIDTH_MAX, TimelineWindow};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dc_cli::CliError;
 use dc_model::syntax::shell::quoted;
-use dc_sys::files::OpenDir;
+use dc_sys::files::{AtomicFile, OpenDir, shared};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -33,9 +33,14 @@ pub fn export_job_page(app: &WebApp, file: &Path) -> Result<(), CliError> {
 fn write_atomically(file: &Path, bytes: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
     let file = std::path::absolute(file)?;
     let (parent, name) = file.parent().zip(file.file_name()).ok_or("it is a directory")?;
-    if std::fs::symlink_metadata(&file).is_ok_and(|it| !it.is_file()) {
-        // Write through a symlink, pipe or device instead of replacing it.
-        return Ok(std::fs::write(&file, bytes)?);
+    if file.is_file() {
+        let mut new = AtomicFile::for_target(&file)?;
+        new.append(bytes)?;
+        return Ok(new.commit_target()?);
+    }
+    if file.symlink_metadata().is_ok() {
+        // Write through a dangling link, a pipe or a device instead of replacing it.
+        return Ok(shared::write_output(&file, bytes)?);
     }
     Ok(OpenDir::open(parent)?.replace(name, |out| out.write_all(bytes))?)
 }

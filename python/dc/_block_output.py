@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib.util
 import os
-import shutil
 import tempfile
 import warnings
 from contextlib import closing
@@ -13,6 +12,7 @@ from typing import Any, Dict, Iterable, Tuple
 
 from ._block_pieces import SLAB_BYTES, slab_shape, sync, tiles, whole_box
 from ._block_task import numpy, xarray
+from ._shared import copy_access, follow_trusted
 
 _PACKAGES = {".nc": "netCDF4", ".nc4": "netCDF4", ".cdf": "netCDF4", ".zarr": "zarr"}
 _ZARR_CHUNK_BYTES = 4 << 20
@@ -32,7 +32,7 @@ class OutputFile:
         if importlib.util.find_spec(package) is None:
             raise ImportError(f"out={path} needs the package {package}: install it")
         self._engine = package.lower()
-        self._path = path.expanduser().resolve()
+        self._path = follow_trusted(path.expanduser())
         if not self._path.parent.is_dir() or not os.access(self._path.parent, os.W_OK):
             raise OSError(f"out={path} is not in a directory that you can write: make it, or name another")
         if any(self._path in (other.resolve(), *other.resolve().parents) for other in used):
@@ -40,7 +40,7 @@ class OutputFile:
         self._check_is_replaceable()
 
     def _check_is_replaceable(self) -> None:
-        path = self._path
+        path = follow_trusted(self._path)
         if self._engine == "zarr":
             is_alike = path.is_dir() and (not os.listdir(path) or any((path / name).exists() for name in ("zarr.json", ".zgroup")))
         else:
@@ -68,7 +68,7 @@ class OutputFile:
     def _put_in_place(self, draft: Path) -> None:
         self._check_is_replaceable()
         if self._path.exists():
-            shutil.copymode(self._path, draft)
+            copy_access(self._path, draft)
         # A directory cannot be renamed over another.
         former = draft.with_name("former")
         try:

@@ -26,6 +26,7 @@ from ._inputs import Inputs
 from ._keep import Digest
 from ._reads import VARIABLE, Observer, Versions
 from ._versions import is_within
+from ._shared import follow_trusted
 
 _HASHED_VALUES = 1 << 24
 
@@ -130,6 +131,7 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Tu
     decimals = hashlib.sha256(_changes.current().decimals).hexdigest()
 
     directory.mkdir(parents=True, exist_ok=True)
+    follow_trusted(directory)
     call_file = directory / "call"
     inputs_file = directory / "inputs"
     if not call_file.exists() and any(directory.iterdir()):

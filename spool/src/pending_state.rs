@@ -3,7 +3,7 @@
 
 use crate::layout::STATE_FILE;
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dc_sys::files::escaped;
+use dc_sys::files::{escaped, shared};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ use thiserror::Error;
 pub const SAVE_STATE_VARIABLE: &str = "DC_SAVE_STATE";
 /// The job's variable that is 1 if its merge commits the state. Otherwise the last rank's starter does.
 pub const AWAITS_MERGE_VARIABLE: &str = "DC_STATE_AWAITS_MERGE";
+/// The job's variable with the random UUID that names the files of its state. Other users can see the job's own.
+pub const STATE_ID_VARIABLE: &str = "DC_STATE_ID";
 
 const PENDING_SUFFIX: &str = ".pending";
 /// Has an empty file for each subtask that has not succeeded yet.
@@ -33,6 +35,12 @@ pub struct PendingState {
     prefix: String,
 }
 
+/// The UUID in the names of a state's files. A kernel that runs without dc has no [`STATE_ID_VARIABLE`].
+#[must_use]
+pub fn state_id(variable: Option<&[u8]>, job: JobUuid) -> JobUuid {
+    variable.and_then(|text| JobUuid::parse(&String::from_utf8_lossy(text))).unwrap_or(job)
+}
+
 /// The prefix of a file that is named `UUID-ATTEMPT-SUBTASK`.
 fn prefix_of_piece(name: &str) -> Option<&str> {
     let (prefix, subtask) = name.rsplit_once('-')?;
@@ -47,6 +55,7 @@ fn list(directory: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(directory)? {
         names.extend(entry?.file_name().into_string());
     }
+    names.retain(|name| !shared::is_planted(&directory.join(name)));
     Ok(names)
 }
 
@@ -104,9 +113,11 @@ impl PendingState {
             }
         }
         let running = self.path().join(RUNNING_DIR);
-        fs::create_dir_all(&running).map_err(|error| self.error(error))?;
+        fs::create_dir(self.path())
+            .and_then(|()| fs::create_dir(&running))
+            .map_err(|error| self.error(error))?;
         for subtask in subtasks {
-            File::create(running.join(subtask.to_string())).map_err(|error| self.error(error))?;
+            File::create_new(running.join(subtask.to_string())).map_err(|error| self.error(error))?;
         }
         Ok(())
     }

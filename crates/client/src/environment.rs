@@ -85,6 +85,7 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_START_FROM",
     "DC_SAVE_STATE",
     "DC_STATE_AWAITS_MERGE",
+    "DC_STATE_ID",
     "DC_ARRAYS_DIR",
     "DC_HAS_TILES",
     "DC_SAVED_SETS",

@@ -8,12 +8,12 @@ use crate::request::DcExecRequest;
 use crate::stage::{DcExecRefusal, Stage};
 use crate::syscalls;
 use crate::user::become_user;
-use nix::fcntl::{Flock, FlockArg, OFlag, open};
+use nix::fcntl::{AtFlags, Flock, FlockArg, OFlag, RenameFlags, open, renameat2};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::stat::{Mode, fstat, mkdirat};
-use nix::unistd::{UnlinkatFlags, alarm, unlinkat};
-use std::os::fd::{AsFd, AsRawFd};
+use nix::sys::stat::{Mode, fstat, fstatat, mkdirat};
+use nix::unistd::{UnlinkatFlags, alarm, mkdtemp, unlinkat};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
 const PARENT_NAME: &str = "dc-jobs";
@@ -24,12 +24,33 @@ fn refusal(path: &Path) -> impl FnOnce(nix::errno::Errno) -> DcExecRefusal {
     DcExecRefusal::from_errno(Stage::Directory, format!("private {}", path.display()))
 }
 
+fn is_roots(shared: &OwnedFd, name: &Path) -> bool {
+    matches!(fstatat(shared, name, AtFlags::AT_SYMLINK_NOFOLLOW), Ok(stat) if stat.st_uid == 0)
+}
+
+/// Exchanges what a user has made as `DIR/dc-jobs` with a new directory, so that the name is never free.
+fn take_name_back(shared: &OwnedFd, path: &Path) -> nix::Result<()> {
+    let other = mkdtemp(&path.join(format!("{PARENT_NAME}.XXXXXX")))?;
+    let exchange = || renameat2(shared, &other, shared, PARENT_NAME, RenameFlags::RENAME_EXCHANGE);
+    let mut exchanged = exchange();
+    if exchanged.is_ok() && is_roots(shared, &other) {
+        // Another dc-exec has been faster, and its job may be in that directory already.
+        exchanged = exchange();
+    }
+    // What a user has put into a directory stays.
+    let _ = unlinkat(shared, &other, UnlinkatFlags::RemoveDir);
+    exchanged
+}
+
 /// Opens `DIR/dc-jobs`. Anybody can make that name, so it counts only if it is root's alone.
 fn open_parent(path: &Path) -> Result<JobsRootDir, DcExecRefusal> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let shared = open(path, flags, Mode::empty()).map_err(refusal(path))?;
     // The next call reports a failure.
     let _ = mkdirat(&shared, PARENT_NAME, Mode::S_IRWXU);
+    if !is_roots(&shared, PARENT_NAME.as_ref()) {
+        take_name_back(&shared, path).map_err(refusal(path))?;
+    }
     let parent = open_beneath(shared.as_fd(), PARENT_NAME, flags).map_err(refusal(path))?;
     let stat = fstat(&parent).map_err(refusal(path))?;
     if stat.st_uid != 0 || stat.st_mode & 0o077 != 0 {

@@ -2,12 +2,14 @@
 //! directories in variables of the job.
 
 use dc_model::job::JobRecord;
+use dc_model::node::tmpdir::env_value;
 use dc_spool::checkpoint::SAVED_SETS_VARIABLE;
 use dc_spool::layout;
 use dc_spool::pending_state::{
-    AWAITS_MERGE_VARIABLE, SAVE_STATE_VARIABLE, SaveStateError, commit_state_of_job,
+    AWAITS_MERGE_VARIABLE, SAVE_STATE_VARIABLE, STATE_ID_VARIABLE, SaveStateError, commit_state_of_job,
+    state_id,
 };
-use dc_sys::files::escaped;
+use dc_sys::files::{FileError, escaped, shared};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,8 @@ pub enum ChainError {
     NoState(PathBuf),
     #[error("--save-state: cannot make {}: {source}", escaped(path))]
     Directory { path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    File(#[from] FileError),
 }
 
 /// The options by which one run goes on from another.
@@ -58,6 +62,7 @@ pub(crate) fn is_own_variable(entry: &[u8]) -> bool {
     let names = [
         START_VARIABLE,
         SAVE_STATE_VARIABLE,
+        STATE_ID_VARIABLE,
         AWAITS_MERGE_VARIABLE,
         DIRECTORY_VARIABLE,
         SAVED_SETS_VARIABLE,
@@ -88,12 +93,17 @@ impl ChainOptions {
             if !waits && !start.join(layout::STATE_FILE).is_file() {
                 return Err(ChainError::NoState(start));
             }
+            shared::follow_trusted(&start)?;
+            shared::follow_trusted(&start.join(layout::STATE_FILE))?;
             set_variable(record, START_VARIABLE, start);
         }
         let Some(directory) = &self.save_state else { return Ok(()) };
         let path = cwd.join(directory);
-        std::fs::create_dir_all(&path)
-            .map_err(|source| ChainError::Directory { path: path.clone(), source })?;
+        let failed = |source| ChainError::Directory { path: path.clone(), source };
+        std::fs::create_dir_all(&path).map_err(failed)?;
+        shared::follow_trusted(&path)?;
+        shared::follow_trusted(&path.join(layout::STATE_FILE))?;
+        set_variable(record, STATE_ID_VARIABLE, dc_client::new_uuid().map_err(failed)?.to_string());
         set_variable(record, SAVE_STATE_VARIABLE, path);
         if !record.options.merges.is_empty() {
             set_variable(record, AWAITS_MERGE_VARIABLE, "1");
@@ -113,33 +123,34 @@ pub(crate) fn keep_tiles(record: &mut JobRecord) {
 /// Replaces the state in the directory of `--save-state` by that of a job whose merge has succeeded.
 pub(crate) fn commit_state(record: &JobRecord) -> Result<(), SaveStateError> {
     match path_in(record, SAVE_STATE_VARIABLE) {
-        Some(directory) => commit_state_of_job(directory, record.uuid),
+        Some(directory) => {
+            commit_state_of_job(directory, state_id(env_value(&record.env, STATE_ID_VARIABLE), record.uuid))
+        }
         None => Ok(()),
     }
 }
 
-fn directory_beside(record: &JobRecord) -> PathBuf {
+fn directory_stem(record: &JobRecord) -> PathBuf {
     record.cwd.join(format!(".dc-arrays-{}", record.uuid))
 }
 
 /// Gives a job whose files are on its nodes a directory that these may share. Its kernel makes that if it needs it.
-pub(crate) fn use_working_directory(record: &mut JobRecord) {
+pub(crate) fn use_working_directory(record: &mut JobRecord) -> std::io::Result<()> {
     if record.options.mpi.is_some() && record.domain.is_some() {
-        set_variable(record, DIRECTORY_VARIABLE, directory_beside(record));
+        set_variable(record, DIRECTORY_VARIABLE, shared::unforeseen_name(&directory_stem(record))?);
     }
+    Ok(())
 }
 
-/// The directory with a job's snapshots. `spool` is the job's own directory, if it has one.
-pub(crate) fn directory(record: &JobRecord, spool: Option<&Path>) -> PathBuf {
+/// The directory with a job's snapshots, if there is one. `spool` is the job's own directory, if it has one.
+pub(crate) fn directory(record: &JobRecord, spool: Option<&Path>) -> Option<PathBuf> {
     match spool {
-        Some(spool) => spool.join(layout::ARRAY_DIR),
-        None => directory_beside(record),
+        Some(spool) => Some(spool.join(layout::ARRAY_DIR)),
+        None => path_in(record, DIRECTORY_VARIABLE).filter(|path| shared::is_own(path)).map(Path::to_owned),
     }
 }
 
 /// Removes what [`use_working_directory`] has named, for a job that will not run again.
 pub(crate) fn remove_directory(record: &JobRecord) {
-    if path_in(record, DIRECTORY_VARIABLE).is_some() {
-        let _ = std::fs::remove_dir_all(directory_beside(record));
-    }
+    let _ = directory(record, None).map(std::fs::remove_dir_all);
 }

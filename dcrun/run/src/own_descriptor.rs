@@ -32,7 +32,7 @@ pub(crate) fn open_for_writing(path: &Path) -> io::Result<File> {
         Some(1) => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
         Some(2) => Ok(io::stderr().as_fd().try_clone_to_owned()?.into()),
         Some(_) => File::options().append(true).open(path),
-        None => File::create(path),
+        None => Ok(dc_sys::files::shared::open_output(path, nix::fcntl::OFlag::O_TRUNC)?),
     }
 }
 

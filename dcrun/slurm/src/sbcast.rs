@@ -38,6 +38,7 @@ receive() { cat >"$part"; }
 if [ -e "$file" ] || [ -L "$file" ]; then
     [ "$replaces" = true ] || fail 17 "File exists"
     [ -f "$file" ] || fail 1 "Not a regular file"
+    [ ! -k "${file%/*}/" ] || [ "$(stat -c %u "$file")" = "$(id -u)" ] || fail 1 "It belongs to another user"
     if [ -L "$file" ]; then
         try readlink -f "$file"
         # Unlike readlink, this test obeys the kernel's protection against the links of other users.
@@ -51,6 +52,7 @@ try mktemp "${file%/*}/.sbcast.XXXXXX"
 part=$said
 try receive
 [ "$(wc -c <"$part")" -eq "$bytes" ] || fail 1 "The copy has another size than the source"
+[ ! -f "$file" ] || try chgrp "$(stat -c %g "$file")" "$part"
 try chmod "$mode" "$part"
 if [ -n "$modified" ]; then
     try touch -m -d "@$modified" "$part"

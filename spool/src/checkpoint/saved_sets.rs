@@ -4,9 +4,8 @@
 use super::{CheckpointError, CheckpointStore};
 use crate::layout;
 use dc_model::{Attempt, Restart, SubtaskId};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 /// The variable in which a resumed job has its latest sets.
@@ -57,7 +56,8 @@ pub struct SavedSetList {
 
 impl SavedSetList {
     pub fn create(directory: &Path) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(layout::DIR_MODE).create(directory)?;
+        crate::spool::Spool::make_parents(directory)?;
+        dc_sys::files::shared::create_or_reuse_dir(directory)?;
         let file = File::options().append(true).create(true).open(directory.join(layout::SAVED_SETS_FILE))?;
         for made in directory.ancestors().take(2) {
             File::open(made)?.sync_all()?;

@@ -68,6 +68,7 @@ pub struct KernelEnv {
     /// The directories of `--start-from` and `--save-state`.
     pub start_from: Option<PathBuf>,
     pub save_state: Option<PathBuf>,
+    pub state_id: Option<Vec<u8>>,
     /// Where snapshots are kept if the nodes do not share the spool.
     pub array_directory: Option<PathBuf>,
 }
@@ -138,6 +139,7 @@ impl KernelEnv {
             rebalances: get("DC_REBALANCE").is_some(),
             start_from: path("DC_START_FROM"),
             save_state: path("DC_SAVE_STATE"),
+            state_id: get("DC_STATE_ID").map(|id| id.into_encoded_bytes()),
             array_directory: path("DC_ARRAYS_DIR"),
             checkpoint_interval: parse(&get, "DC_CHECKPOINT_INTERVAL", "a number of seconds", parse_seconds)?,
             checkpoint_budget_percent: parse(

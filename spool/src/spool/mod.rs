@@ -103,6 +103,8 @@ impl Spool {
             Err(error) if error.is_not_found() => return Err(SpoolError::NotFound(path.to_owned())),
             other => other?,
         };
+        // A job's record says which program runs.
+        dc_sys::files::shared::follow_trusted(path)?;
         // Checked before locking, so that no lock file is created in a directory without a job.
         if job::load(&dir)?.is_abridged() {
             return Err(JobRecordError::NodeDirectory { dir: dir.path().to_owned() }.into());

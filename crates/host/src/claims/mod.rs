@@ -8,7 +8,7 @@ mod overlap;
 pub use content::{CLAIM_JOB_NAME_BYTES_MAX, CpuClaimContent, ENCLOSING_JOBS_MAX};
 pub use overlap::{NeighbourClaim, core_contention, overlapping_claims};
 
-use dc_sys::files::LockedFile;
+use dc_sys::files::{LockedFile, shared};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, mkdirat};
@@ -232,10 +232,7 @@ impl CpuClaimDir {
 /// Creates the claims directory, writable for all. It is renamed into place after its permissions are set, so that a
 /// dcrun that starts at the same time can use it at once.
 fn create_claims_dir(parent: &OwnedFd) -> io::Result<OwnedFd> {
-    // Process IDs may be equal in another PID namespace; the time makes the name unique.
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-    let temporary_name =
-        format!(".{CLAIMS_DIR_NAME}-{}-{:?}-{now}", std::process::id(), std::thread::current().id());
+    let temporary_name = shared::unforeseen_name(format!(".{CLAIMS_DIR_NAME}").as_ref())?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     mkdirat(parent, &*temporary_name, Mode::from_bits_truncate(0o700))?;
     let made = (|| {

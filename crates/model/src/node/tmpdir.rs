@@ -15,7 +15,8 @@ pub const FALLBACK_TMPDIR_BASE: &str = "/tmp";
 /// Under salloc, and in a step of another process's job: [`job_tmpdir`].
 pub const JOB_TMPDIR_VARIABLE: &str = "DC_JOB_TMPDIR";
 
-/// The directory that has the temporary directories of a script's runs on each node. `base` is the script's TMPDIR.
+/// The directories that have the temporary directories of a script's runs are named so, or with a dot and random digits
+/// after it. `base` is the script's TMPDIR.
 #[must_use]
 pub fn job_tmpdir(base: Option<&[u8]>, id: u64, uuid: JobUuid) -> PathBuf {
     let base = base.map(|base| Path::new(OsStr::from_bytes(base))).filter(|base| base.is_absolute());

@@ -1,9 +1,8 @@
 //! The directory of a private scheduler or node: on this host, locked while its process lives, removed after it.
 
-use dc_sys::files::escaped;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use dc_sys::files::{escaped, shared};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
@@ -58,9 +57,8 @@ impl PrivateDaemonDir {
     }
 
     fn make_in(place: &Path, tag: &str) -> io::Result<Self> {
-        let random = u32::from_le_bytes(crate::names::random().map_err(io::Error::other)?);
-        let path = place.join(format!("{DIR_NAME_PREFIX}{tag}.{random:08x}"));
-        DirBuilder::new().mode(0o700).create(&path)?;
+        let stem = place.join(format!("{DIR_NAME_PREFIX}{tag}"));
+        let (path, ()) = shared::create_unforeseen(&stem, shared::new_private_dir)?;
         let lock = File::open(&path).inspect_err(|_| drop(fs::remove_dir(&path)))?;
         let dir = Self { path, _lock: lock };
         dir._lock.lock()?;
@@ -76,11 +74,11 @@ impl PrivateDaemonDir {
 
     /// Lists the directories of this user's daemons on this host whose tag starts with `tag`, including killed ones.
     pub fn list(tag: &str) -> impl Iterator<Item = PathBuf> {
-        let (uid, mark, prefix) =
-            (nix::unistd::geteuid().as_raw(), marker_file_name(), format!("{DIR_NAME_PREFIX}{tag}"));
+        let mark = marker_file_name();
+        let prefix = format!("{DIR_NAME_PREFIX}{tag}");
         let is_own = move |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(&prefix)
-                && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == uid)
+                && shared::is_own(&entry.path())
                 && entry.path().join(&mark).exists()
         };
         tmp_dir_candidates()
@@ -130,5 +128,5 @@ fn marker_file_name() -> String {
 
 /// Writes a new file that only this user may read. It is not synced: nothing reads it after a crash.
 pub fn write_secret(path: &Path, text: &str) -> io::Result<()> {
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
+    shared::new_private_file(path)?.write_all(text.as_bytes())
 }

@@ -10,7 +10,9 @@ use dc_host::process::syscalls::ProcessTermination;
 use dc_model::node::tmpdir::env_value;
 use dc_model::wire::AttemptLaunch;
 use dc_model::{Attempt, LaunchStage, Outcome, Restart};
-use dc_spool::pending_state::{AWAITS_MERGE_VARIABLE, PendingState, SAVE_STATE_VARIABLE};
+use dc_spool::pending_state::{
+    AWAITS_MERGE_VARIABLE, PendingState, SAVE_STATE_VARIABLE, STATE_ID_VARIABLE, state_id,
+};
 use nix::errno::Errno;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -99,7 +101,8 @@ fn pending_state(job: &StarterJob, attempt: Attempt) -> Option<PendingState> {
     if env_value(&job.hello.env, AWAITS_MERGE_VARIABLE) == Some(b"1") {
         return None;
     }
-    Some(PendingState::new(Path::new(OsStr::from_bytes(directory)), job.uuid, attempt))
+    let id = state_id(env_value(&job.hello.env, STATE_ID_VARIABLE), job.uuid);
+    Some(PendingState::new(Path::new(OsStr::from_bytes(directory)), id, attempt))
 }
 
 /// Adds the last checkpoint of an attempt that has not succeeded, which was written `age` ago.

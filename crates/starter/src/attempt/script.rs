@@ -25,6 +25,8 @@ pub struct BatchScriptState {
     remarks: HashMap<SubtaskId, String>,
     tmpdirs: Option<ScriptTmpDirs>,
     step_tmpdir: Option<StepTmpDir>,
+    /// Whether another user has taken the name of the script's directory on this node, so that the step must not run.
+    is_step_tmpdir_taken: bool,
     /// Set in a serving starter.
     shm_watch: Option<ShmFileWatch>,
     setuid_warning: SetuidWarning,
@@ -147,12 +149,15 @@ impl BatchScriptState {
                 }
                 self.step_tmpdir = Some(dir);
             }
-            Err(error) => control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
+            Err(error) => {
+                self.is_step_tmpdir_taken = error.kind() == std::io::ErrorKind::AlreadyExists;
+                control.send_notice(format!("cannot make the job's TMPDIR: {error}"));
+            }
         }
     }
 
     /// The variables that one run of a script has beyond those of its job; none for other jobs.
-    pub fn variables_of_run(&self, launch: &AttemptLaunch, control: &mut ControlSocket) -> Vec<CString> {
+    pub fn variables_of_run(&mut self, launch: &AttemptLaunch, control: &mut ControlSocket) -> Vec<CString> {
         if self.tmpdirs.is_none() {
             return Vec::new();
         }
@@ -172,11 +177,14 @@ impl BatchScriptState {
 
     /// Creates the TMPDIR of a script's attempt; returns the variables that name it.
     pub fn make_tmpdir(
-        &self,
+        &mut self,
         launch: &AttemptLaunch,
         control: &mut ControlSocket,
     ) -> Result<Vec<CString>, ProcessLaunchError> {
-        let Some(dirs) = &self.tmpdirs else { return Ok(Vec::new()) };
+        if self.is_step_tmpdir_taken {
+            return Err(ProcessLaunchError { stage: LaunchStage::Files, errno: nix::libc::EACCES });
+        }
+        let Some(dirs) = &mut self.tmpdirs else { return Ok(Vec::new()) };
         match dirs.create_for_attempt(launch) {
             Ok(dir) => Ok(dirs.variable_names().filter_map(|name| path_var(name, &dir)).collect()),
             Err(error) => {

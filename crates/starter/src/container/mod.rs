@@ -19,7 +19,7 @@ pub(crate) use setuid::SetuidWarning;
 
 use crate::STARTER_ROLE_ARG;
 use crate::items::SUPERVISOR_ROLE_ARG;
-use crate::launch::tmpdir::{create_private_dir, create_shared_dir, remove_tree};
+use crate::launch::tmpdir::{create_shared_dir, remove_tree};
 use crate::stdio::pty::PTY_ROLE_ARG;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::children::descendants;
@@ -29,7 +29,7 @@ use dc_model::CpuSet;
 use dc_model::job::{CONTAINER_VARIABLE, ContainerOptions};
 use dc_model::node::tmpdir::{FALLBACK_TMPDIR_BASE, env_value};
 use dc_model::wire::StarterHello;
-use dc_sys::files::escaped;
+use dc_sys::files::{escaped, shared};
 use keeper::{GpuVendor, KeeperArgs};
 use nix::sys::signal::SigSet;
 use nix::unistd::Pid;
@@ -58,15 +58,16 @@ struct ContainerDirectory(PathBuf);
 impl ContainerDirectory {
     /// A directory that cannot be created is reported by the keeper.
     fn create(tmpdir: Option<&OsStr>) -> Self {
-        let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), std::process::id());
-        let name = format!("{DIRECTORY_PREFIX}{random:016x}");
-        let own = tmpdir.map(|base| Path::new(base).join(&name));
-        let own = own.filter(|path| path.is_absolute() && create_private_dir(path).is_ok());
-        Self(own.unwrap_or_else(|| {
-            let path = Path::new(FALLBACK_TMPDIR_BASE).join(name);
-            let _ = create_private_dir(&path);
-            path
-        }))
+        let stem = format!("{DIRECTORY_PREFIX}{}", std::process::id());
+        let bases = tmpdir.map(Path::new).into_iter().chain([Path::new(FALLBACK_TMPDIR_BASE)]);
+        let made = bases
+            .filter(|base| base.is_absolute() && !shared::is_planted(base))
+            .find_map(|base| shared::create_unforeseen(&base.join(&stem), shared::new_private_dir).ok());
+        match made {
+            Some((path, ())) => Self(path),
+            // Nobody can make this name.
+            None => Self(Path::new("/dev/null").join(stem)),
+        }
     }
 
     /// The name of the keeper's abstract socket.

@@ -9,13 +9,13 @@ use dc_node_client::x11::{
     COOKIE_BYTES, FAMILY_ANY, FAMILY_LOCAL, SETUP_HEADER_BYTES, authority_entry, find_cookie, setup_message,
     setup_refusal,
 };
+use dc_sys::files::shared;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The TCP port of display 0.
@@ -44,18 +44,16 @@ impl ForwardedDisplay {
             })
             .unwrap_or_else(|| Err(io::Error::other("all displays are in use")))?;
         listener.set_nonblocking(true)?;
-        let mut random = [0; COOKIE_BYTES + 8];
-        File::open("/dev/urandom")?.read_exact(&mut random)?;
-        let (cookie, suffix) = random.split_at(COOKIE_BYTES);
-        let suffix: String = suffix.iter().map(|byte| format!("{byte:02x}")).collect();
+        let mut cookie = [0; COOKIE_BYTES];
+        File::open("/dev/urandom")?.read_exact(&mut cookie)?;
         // Containers see /tmp, but not the job's directory.
-        let authority = PathBuf::from(format!("/tmp/.dc-xauthority-{suffix}"));
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&authority)?;
+        let (authority, mut file) =
+            shared::create_unforeseen("/tmp/.dc-xauthority".as_ref(), shared::new_private_file)?;
         let display = Self { listener, number, authority };
         let host = nix::unistd::gethostname()?;
         // The second entry is for a container with a host name of its own.
         for (family, address) in [(FAMILY_LOCAL, host.as_bytes()), (FAMILY_ANY, &[])] {
-            file.write_all(&authority_entry(family, address, number, cookie))?;
+            file.write_all(&authority_entry(family, address, number, &cookie))?;
         }
         Ok(display)
     }

@@ -3,11 +3,10 @@
 
 use crate::shim::protocol::PRTE_LAUNCHER_VARS;
 use dc_model::{JobUuid, MpiFamily};
+use dc_sys::files::shared;
 use nix::sys::statvfs::statvfs;
 use std::ffi::{CStr, CString, NulError};
-use std::fs::DirBuilder;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
@@ -117,29 +116,17 @@ pub fn without_misleading_vars(variables: &[CString]) -> Vec<CString> {
 /// that a later starter removes what a killed one has left. It is in /dev/shm, or in the temporary directory if that
 /// has too little space.
 pub fn create_private_directory(job: JobUuid, node: u32, ranks: usize) -> io::Result<PathBuf> {
-    let shared = Path::new("/dev/shm");
-    let free_bytes = match statvfs(shared) {
+    let in_memory = Path::new("/dev/shm");
+    let free_bytes = match statvfs(in_memory) {
         Ok(space) => space.blocks_available() * space.fragment_size(),
         Err(_) => 0,
     };
     let has_room = free_bytes >= SHM_BASE_BYTES + ranks as u64 * SHM_PER_RANK_BYTES;
-    let base = if has_room { shared.to_owned() } else { std::env::temp_dir() };
+    let base = if has_room { in_memory.to_owned() } else { std::env::temp_dir() };
     // Two nodes of a cluster may be on one host.
-    let node = if node == 0 { String::new() } else { format!(".{node}") };
-    let path = base.join(format!("dc-mpi-{job}{node}"));
-    let make = || DirBuilder::new().mode(0o700).create(&path);
-    match make() {
-        Err(e) if e.kind() == ErrorKind::AlreadyExists => {
-            let meta = std::fs::symlink_metadata(&path)?;
-            if !meta.is_dir() || meta.uid() != nix::unistd::geteuid().as_raw() {
-                return Err(ErrorKind::PermissionDenied.into());
-            }
-            std::fs::remove_dir_all(&path)?;
-            make()?;
-        }
-        other => other?,
-    }
-    Ok(path)
+    let stem = base.join(format!("dc-mpi-{job}-{node}"));
+    shared::find_own(&stem).into_iter().for_each(|left| drop(std::fs::remove_dir_all(left)));
+    Ok(shared::create_unforeseen(&stem, shared::new_private_dir)?.0)
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The TMPDIR of a script's run: `BASE/dc-JOB-UUID/RUN`, the same path on each of its nodes. The script's starter makes it
-//! for the script, a step's starter on the other nodes.
+//! The TMPDIR of a script's run: `BASE/dc-JOB-UUID.RANDOM/RUN`, the same path on each of its nodes. The script's starter
+//! chooses it, and a step's starter makes it on the other nodes. All others find it by its stem, which lacks `.RANDOM`.
 //!
 //! BASE may be shared, so a node removes only the runs that it has made. Each has an empty directory of its name in
-//! `BASE/dc-JOB-UUID/@NODE`, the node's *list*. The script has a starter on each node of its steps, which links the list in
+//! `@NODE` beside it, the node's *list*. The script has a starter on each node of its steps, which links the stem's list in
 //! the job's directory, and removes these runs at its end. If that starter dies, its clean-up follows the link.
 //!
 //! A step may outlive its script by its grace period. While it has tasks, its starter holds a shared lock on the run's entry
@@ -13,11 +13,12 @@ use dc_model::node::tmpdir::{
     FALLBACK_TMPDIR_BASE, JOB_TMPDIR_VARIABLE, KEEP_TMPDIR_VARIABLE, TMPDIR_VARIABLES, env_value, job_tmpdir,
 };
 use dc_model::wire::{AttemptLaunch, StarterHello};
+use dc_sys::files::shared::{self, create_or_reuse_dir};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
@@ -28,7 +29,10 @@ const RUN_LIST_LINK: &str = ".tmp-tmpdir";
 /// The temporary directories (TMPDIR) of a batch script's runs on this node.
 #[derive(Debug)]
 pub struct ScriptTmpDirs {
-    run_list: PathBuf,
+    /// The list as it would be named in the bare stem.
+    list_of_stem: PathBuf,
+    /// The lists in which this starter has entered runs; it uses the last one.
+    lists: Vec<PathBuf>,
     /// Whether TMPDIR stays as the user has set it.
     keeps_tmpdir: bool,
     removals: Vec<JoinHandle<()>>,
@@ -53,40 +57,33 @@ fn run_list_path(top: &Path, node: &[u8]) -> PathBuf {
     top.join(path_from_bytes(&[b"@", node].concat()))
 }
 
-/// Returns the directory that lists a node's TMPDIRs, and its fallback path for when its base directory cannot be used.
-fn with_fallback(list: &Path) -> [PathBuf; 2] {
-    let base = list.ancestors().nth(2).and_then(|base| list.strip_prefix(base).ok());
-    [list.to_owned(), Path::new(FALLBACK_TMPDIR_BASE).join(base.unwrap_or(list))]
+/// Returns the directory of a script's runs, and its fallback path for when its base directory cannot be used.
+fn with_fallback(top: &Path) -> [PathBuf; 2] {
+    [top.to_owned(), Path::new(FALLBACK_TMPDIR_BASE).join(top.file_name().unwrap_or_default())]
 }
 
-/// Creates a private directory; returns whether it is new. One that belongs to another user is an error.
-pub(crate) fn create_private_dir(dir: &Path) -> io::Result<bool> {
-    match DirBuilder::new().mode(0o700).create(dir) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && is_owned_by_user(dir) => Ok(false),
-        made => made.map(|()| true),
+/// Has `create` make the directory of a script's runs, in the fallback base if it fails in the first one.
+fn create_in_base<T>(top: &Path, create: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
+    let [first, second] = with_fallback(top);
+    if first.parent().is_some_and(shared::is_planted) {
+        return create(&second);
     }
-}
-
-fn is_owned_by_user(dir: &Path) -> bool {
-    match fs::symlink_metadata(dir) {
-        Ok(meta) => meta.is_dir() && meta.uid() == nix::unistd::geteuid().as_raw(),
-        Err(_) => false,
+    match create(&first) {
+        // The script's commands have the first path in their arguments, so a step must not run beside a stranger's.
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => create(&second),
+        made => made,
     }
 }
 
 /// Creates the TMPDIR of a script's run, unless it exists, and enters it in this node's list.
 fn create_run_dir(list: &Path, run_name: &OsStr) -> io::Result<PathBuf> {
-    let make_in = |list: &Path| {
-        create_private_dir(list.parent().unwrap_or(list))?;
-        let dir = list.with_file_name(run_name);
-        if create_private_dir(&dir)? {
-            create_private_dir(list)?;
-            create_private_dir(&list.join(run_name))?;
-        }
-        Ok(dir)
-    };
-    let [first, second] = with_fallback(list);
-    make_in(&first).or_else(|_: io::Error| make_in(&second))
+    create_or_reuse_dir(list.parent().unwrap_or(list))?;
+    let dir = list.with_file_name(run_name);
+    if create_or_reuse_dir(&dir)? {
+        create_or_reuse_dir(list)?;
+        create_or_reuse_dir(&list.join(run_name))?;
+    }
+    Ok(dir)
 }
 
 /// Removes a tree, even where it is read-only.
@@ -96,7 +93,7 @@ pub(crate) fn remove_tree(dir: &Path) {
     }
     let mut dirs = vec![dir.to_owned()];
     while let Some(dir) = dirs.pop() {
-        if is_owned_by_user(&dir) && fs::set_permissions(&dir, Permissions::from_mode(0o700)).is_ok() {
+        if shared::is_own(&dir) && fs::set_permissions(&dir, Permissions::from_mode(0o700)).is_ok() {
             let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
             dirs.extend(
                 entries
@@ -106,13 +103,6 @@ pub(crate) fn remove_tree(dir: &Path) {
         }
     }
     let _ = fs::remove_dir_all(dir);
-}
-
-/// Returns those of the two possible paths of a node's TMPDIR list that exist, in a directory of this user.
-fn existing_lists(list: &Path) -> impl Iterator<Item = PathBuf> {
-    with_fallback(list).into_iter().filter(|list| {
-        matches!(list.parent(), Some(parent) if is_owned_by_user(parent)) && is_owned_by_user(list)
-    })
 }
 
 /// Whether a step holds a lock on a run's entry. A file system without locks knows of none.
@@ -135,8 +125,12 @@ pub fn remove_job_tmpdirs(job_dir: &Path) {
     fs::read_link(job_dir.join(RUN_LIST_LINK)).iter().for_each(|list| remove_listed_tmpdirs(list));
 }
 
-fn remove_listed_tmpdirs(list: &Path) {
-    for list in existing_lists(list) {
+fn remove_listed_tmpdirs(list_of_stem: &Path) {
+    let (Some(stem), Some(list_name)) = (list_of_stem.parent(), list_of_stem.file_name()) else { return };
+    let mut stems = with_fallback(stem).to_vec();
+    stems.dedup();
+    for top in stems.iter().flat_map(|stem| shared::find_own(stem)) {
+        let list = top.join(list_name);
         for entry in fs::read_dir(&list).into_iter().flatten().flatten() {
             if !leave_to_steps(&entry.path()) {
                 remove_tree(&list.with_file_name(entry.file_name()));
@@ -144,7 +138,7 @@ fn remove_listed_tmpdirs(list: &Path) {
         }
         remove_tree(&list);
         // Removal fails while other nodes have runs there.
-        let _ = list.parent().map(fs::remove_dir);
+        let _ = fs::remove_dir(top);
     }
 }
 
@@ -152,12 +146,13 @@ impl ScriptTmpDirs {
     /// Sets up the TMPDIRs of a script whose starter has `job_dir`; `None` if the job is no script.
     pub fn new(hello: &StarterHello, job_dir: &Path) -> Option<Self> {
         let place = hello.placement.as_ref().filter(|_| hello.host.is_script)?;
-        let top = job_tmpdir(env_value(&hello.env, "TMPDIR"), place.job, hello.job);
-        let run_list = run_list_path(&top, &place.host);
+        let stem = job_tmpdir(env_value(&hello.env, "TMPDIR"), place.job, hello.job);
+        let list_of_stem = run_list_path(&stem, &place.host);
         // An earlier starter may have created the link.
-        let _ = symlink(&run_list, job_dir.join(RUN_LIST_LINK));
+        let _ = symlink(&list_of_stem, job_dir.join(RUN_LIST_LINK));
         Some(Self {
-            run_list,
+            list_of_stem,
+            lists: Vec::new(),
             keeps_tmpdir: env_value(&hello.env, KEEP_TMPDIR_VARIABLE).is_some(),
             removals: Vec::new(),
         })
@@ -170,18 +165,29 @@ impl ScriptTmpDirs {
     }
 
     /// Creates the temporary directory of a script's attempt.
-    pub fn create_for_attempt(&self, launch: &AttemptLaunch) -> io::Result<PathBuf> {
-        create_run_dir(&self.run_list, run_name(launch).as_ref())
+    pub fn create_for_attempt(&mut self, launch: &AttemptLaunch) -> io::Result<PathBuf> {
+        let run_name = run_name(launch);
+        // If a cleaner of /tmp has removed the directory, its name is known and may be taken.
+        if let Some(Ok(dir)) = self.lists.last().map(|list| create_run_dir(list, run_name.as_ref())) {
+            return Ok(dir);
+        }
+        let stem = self.list_of_stem.parent().unwrap_or(&self.list_of_stem);
+        let (top, ()) =
+            create_in_base(stem, |stem| shared::create_unforeseen(stem, shared::new_private_dir))?;
+        let list = top.join(self.list_of_stem.file_name().unwrap_or_default());
+        self.lists.push(list.clone());
+        create_run_dir(&list, run_name.as_ref())
     }
 
     /// Moves an attempt's temporary directory away at once, and removes its files in a background thread.
     pub fn remove_for_attempt(&mut self, launch: &AttemptLaunch) {
         self.removals.retain(|removal| !removal.is_finished());
-        for listed in existing_lists(&self.run_list).map(|list| list.join(run_name(launch))) {
+        for list in self.lists.iter().filter(|list| list.parent().is_some_and(shared::is_own)) {
+            let listed = list.join(run_name(launch));
             if leave_to_steps(&listed) {
                 continue;
             }
-            let dir = listed.ancestors().nth(2).unwrap_or(&listed).join(run_name(launch));
+            let dir = list.with_file_name(run_name(launch));
             if fs::rename(dir, &listed).is_ok() && fs::remove_dir(&listed).is_err() {
                 self.removals.extend(std::thread::Builder::new().spawn(move || remove_tree(&listed)));
             }
@@ -190,7 +196,7 @@ impl ScriptTmpDirs {
 
     pub fn finish(self) {
         self.removals.into_iter().for_each(|removal| drop(removal.join()));
-        remove_listed_tmpdirs(&self.run_list);
+        remove_listed_tmpdirs(&self.list_of_stem);
     }
 }
 
@@ -220,8 +226,14 @@ pub fn create_submitters_tmpdir(hello: &StarterHello) -> io::Result<()> {
     // A step's directory must be made by the code that also removes it.
     let of_script = env_value(&hello.env, TMPDIR_VARIABLES[0]).map(path_from_bytes);
     let is_in_script = matches!(of_script, Some(of_script) if dir.starts_with(of_script));
-    if dir.is_absolute() && !is_in_script && matches!(dir.try_exists(), Ok(false)) {
+    if !dir.is_absolute() || is_in_script {
+        return Ok(());
+    }
+    if matches!(dir.try_exists(), Ok(false)) {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    if shared::is_planted(dir) {
+        shared::follow_trusted(dir)?;
     }
     Ok(())
 }
@@ -238,7 +250,7 @@ impl StepTmpDir {
         let (Some(top), Some(run_name)) = (inherited.parent(), inherited.file_name()) else {
             return Ok(None);
         };
-        let dir = create_run_dir(&run_list_path(top, &place.host), run_name)?;
+        let dir = create_in_base(top, |top| create_run_dir(&run_list_path(top, &place.host), run_name))?;
         let list = run_list_path(dir.parent().unwrap_or(top), &place.host);
         Ok(Some(Self { dir, listed: list.join(run_name), lock: None, removal: None }))
     }
@@ -292,17 +304,15 @@ impl StepTmpDir {
 pub fn create_shared_dir(hello: &StarterHello, prefix: &str) -> Option<PathBuf> {
     let place = hello.placement.as_ref()?;
     let variable = |name| env_value(&hello.env, name).map(path_from_bytes);
-    let top = match hello.host.is_script {
+    let stem = match hello.host.is_script {
         true => job_tmpdir(env_value(&hello.env, "TMPDIR"), place.job, hello.job),
-        false => {
-            variable(JOB_TMPDIR_VARIABLE).or_else(|| variable(TMPDIR_VARIABLES[0])?.parent())?.to_owned()
-        }
+        false => variable(JOB_TMPDIR_VARIABLE)
+            .or_else(|| variable(TMPDIR_VARIABLES[0])?.parent())?
+            .with_extension(""),
     };
-    create_run_dir(
-        &run_list_path(&top, &place.host),
-        OsStr::from_bytes(&[prefix.as_bytes(), &place.host].concat()),
-    )
-    .ok()
+    let top = create_in_base(&stem, shared::meeting_dir).ok()?;
+    let name = [prefix.as_bytes(), &place.host].concat();
+    create_run_dir(&run_list_path(&top, &place.host), OsStr::from_bytes(&name)).ok()
 }
 
 #[cfg(test)]
@@ -312,11 +322,12 @@ mod tests {
     #[test]
     fn node_removes_only_own_runs_from_shared_base() {
         let base = tempfile::tempdir().unwrap();
-        let top = base.path().join("dc-1-x");
+        let stem = base.path().join("dc-1-x");
+        let top = shared::unforeseen_name(&stem).unwrap();
         let [a, b] = ["a", "b"].map(|node| {
             let (job_dir, list) = (base.path().join(node), run_list_path(&top, node.as_bytes()));
             fs::create_dir(&job_dir).unwrap();
-            symlink(&list, job_dir.join(RUN_LIST_LINK)).unwrap();
+            symlink(run_list_path(&stem, node.as_bytes()), job_dir.join(RUN_LIST_LINK)).unwrap();
             // The first node's run is a step's on the second.
             create_run_dir(&list, "a".as_ref()).unwrap();
             let locked = create_run_dir(&list, node.as_ref()).unwrap().join("locked");

@@ -1,12 +1,13 @@
-//! The list of a job's files: the directory `/dev/shm/.dc-UID-JOB`, which exists once it has any. Each has a symbolic link
-//! there, named `RUN-INODE`.
+//! The list of a job's files: the directory with the stem `/dev/shm/.dc-UID-JOB`, which exists once it has any. Each has a
+//! symbolic link there, named `RUN-INODE`.
 
 use super::{SHM_DIR, creator};
 use dc_model::JobUuid;
 use dc_model::node::tmpdir::{JOB_TMPDIR_VARIABLE, TMPDIR_VARIABLES};
+use dc_sys::files::shared;
 use nix::unistd::geteuid;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::fs;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 /// The run of files that last until the job's starter ends.
@@ -48,27 +49,18 @@ impl ShmFileOwner {
             Some(dir) => dir.rsplit_once('/')?,
             None => (value(JOB_TMPDIR_VARIABLE)?, WHOLE_JOB),
         };
-        let (_, job) = top.rsplit('/').next()?.rsplit_once('-')?;
+        let (_, job) = Path::new(top).file_stem()?.to_str()?.rsplit_once('-')?;
         Some(Self { job: job.to_owned(), run: run.to_owned() })
     }
 
-    fn list_path(&self) -> PathBuf {
+    fn list_stem(&self) -> PathBuf {
         Path::new(SHM_DIR).join(format!(".dc-{}-{}", geteuid(), self.job))
-    }
-
-    /// The list, unless it is missing or another user has made one under its name.
-    fn trusted_list(&self) -> Option<PathBuf> {
-        let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == geteuid().as_raw();
-        Some(self.list_path()).filter(|list| match fs::symlink_metadata(list) {
-            Ok(meta) => is_own(meta),
-            Err(_) => false,
-        })
     }
 
     /// The links of the list, each with its run and its file.
     fn entries(&self) -> Vec<(PathBuf, String, ShmFile)> {
-        let links =
-            self.trusted_list().and_then(|list| fs::read_dir(list).ok()).into_iter().flatten().flatten();
+        let lists = shared::find_own(&self.list_stem());
+        let links = lists.into_iter().flat_map(fs::read_dir).flatten().flatten();
         let entry = |link: fs::DirEntry| {
             let name = link.file_name();
             let (run, inode) = name.to_str()?.rsplit_once('-')?;
@@ -81,8 +73,7 @@ impl ShmFileOwner {
     /// Lists a file. Most programs remove their files themselves, so now and then the links of those are dropped.
     pub fn add(&self, file: &ShmFile) {
         const FILES_PER_PRUNING: u64 = 64;
-        let _ = DirBuilder::new().mode(0o700).create(self.list_path());
-        if let Some(list) = self.trusted_list() {
+        if let Ok(list) = shared::meeting_dir(&self.list_stem()) {
             let _ = symlink(&file.path, list.join(format!("{}-{}", self.run, file.inode)));
         }
         if file.inode.is_multiple_of(FILES_PER_PRUNING) {
@@ -95,7 +86,6 @@ impl ShmFileOwner {
 /// run has ended, that may be a step which is being killed, so it stays listed.
 pub fn remove_shm_files(job: JobUuid, run: Option<&str>) {
     let owner = ShmFileOwner::whole_job(job);
-    let Some(list) = owner.trusted_list() else { return };
     let mut entries = owner.entries();
     if let Some(run) = run {
         entries.retain(|entry| run == entry.1);
@@ -114,6 +104,6 @@ pub fn remove_shm_files(job: JobUuid, run: Option<&str>) {
         }
     }
     if run.is_none() {
-        let _ = fs::remove_dir(list);
+        shared::find_own(&owner.list_stem()).into_iter().for_each(|list| drop(fs::remove_dir(list)));
     }
 }

@@ -407,11 +407,12 @@ fn path_from_bytes(name: &[u8]) -> &Path {
 const STREAM_FILE_OPEN_FLAGS: OFlag = OFlag::O_CLOEXEC.union(OFlag::O_NOCTTY).union(OFlag::O_NONBLOCK);
 
 fn open_for_writing(name: &[u8], truncate: bool) -> Result<OwnedFd, StreamFileError> {
-    let failed = |errno| StreamFileError::new("open", name, errno);
-    let mut flags = STREAM_FILE_OPEN_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_APPEND;
+    let mut flags = STREAM_FILE_OPEN_FLAGS | OFlag::O_APPEND;
     flags.set(OFlag::O_TRUNC, truncate);
-    let mode = Mode::from_bits_truncate(0o666);
-    dc_sys::files::open_after_lease(|| open(path_from_bytes(name), flags, mode)).map_err(failed)
+    match dc_sys::files::shared::open_output(path_from_bytes(name), flags) {
+        Ok(file) => Ok(file.into()),
+        Err(error) => Err(StreamFileError::new("open", name, error.errno().unwrap_or(Errno::EACCES))),
+    }
 }
 
 /// Makes writes blocking, as programs expect, and marks the descriptor as the job's log.

@@ -5,7 +5,7 @@
 
 use crate::client::lock::whole_file_lock;
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
 use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
@@ -37,9 +37,7 @@ impl OldOutput {
         if matches!(path.metadata(), Ok(metadata) if !metadata.is_file()) {
             return Err(Errno::EINVAL.into());
         }
-        let mut options = File::options();
-        options.write(true).create(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY);
-        let file = dc_sys::files::open_after_lease(|| options.open(path))?;
+        let file = dc_sys::files::shared::open_output(path, OFlag::O_NONBLOCK | OFlag::O_NOCTTY)?;
         let written = file.metadata()?.modified()?;
         Ok(Self { file, written })
     }

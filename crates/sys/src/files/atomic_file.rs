@@ -1,15 +1,18 @@
 //! Creates a file atomically: it is written under a temporary name and committed by a rename. Without a
 //! commit, or after an error, nothing of it stays.
 
+use super::access::copy_access;
 use super::temp_file::TargetTempFile;
 use super::{
     DirEntryKind, FileError, FileErrorCause, FileOp, LockedFile, OpenDir, ReadOnlyFile, RealDisk, TMP_PREFIX,
-    temp_file,
+    shared, temp_file,
 };
 use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access, getegid, geteuid};
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -53,12 +56,12 @@ impl AtomicFile {
     }
 
     /// Starts the file that will replace `path`, outside any spool; finish it with [`AtomicFile::commit_target`]. If
-    /// `path` is a symbolic link, the file it points to is replaced, not the link. The mode is that of the replaced
-    /// file, else 0666 masked by the umask.
+    /// `path` is a symbolic link, the file it points to is replaced, not the link. The group, mode and ACL are those of
+    /// the replaced file; a new one has 0666 masked by the umask.
     ///
     /// # Errors
     /// When the directory cannot be opened, or when something is there that is not a regular file: a device or a
-    /// pipe must not be replaced by a file.
+    /// pipe must not be replaced by a file. When another user has planted the name, or the access rights cannot be kept.
     pub fn for_target(path: &Path) -> Result<Self, FileError> {
         Self::for_target_on(Arc::new(RealDisk), path)
     }
@@ -76,16 +79,31 @@ impl AtomicFile {
             });
         }
         let failed = |errno| FileError::os(FileOp::Create, &dir.path_of(&name), errno);
-        let mut file = match temp_file::create_for_target(&dir, &name, 0o666).map_err(failed)? {
+        if let Some(old) = old.filter(|old| old.st_uid != geteuid().as_raw()) {
+            // The name may have been planted since it was resolved.
+            shared::check_owner(&real, old.st_uid)?;
+            access(&real, AccessFlags::W_OK).map_err(failed)?;
+        }
+        let mode = if old.is_some() { 0o600 } else { 0o666 };
+        let mut file = match temp_file::create_for_target(&dir, &name, mode).map_err(failed)? {
             Some(TargetTempFile { tmp, fd, lock }) => Self::from_parts(dir, tmp, fd, lock),
-            None => Self::create_in(dir, 0o666)?,
+            None => Self::create_in(dir, mode)?,
         };
-        if let Some(old) = old {
-            let mode = old.st_mode & 0o777;
-            file.disk_call(FileOp::Mode, |disk, fd| disk.set_mode(fd, mode))?;
+        if let (Some(old), Some(fd)) = (old, &file.fd) {
+            copy_access(&file.dir, &real, &old, fd.as_fd())?;
         }
         file.target = Some(name);
         Ok(file)
+    }
+
+    /// Fails now if [`AtomicFile::for_target`] would refuse the owner or the group of an existing file.
+    pub fn check_target(path: &Path) -> Result<(), FileError> {
+        match path.metadata() {
+            Ok(old) if (old.uid(), old.gid()) != (geteuid().as_raw(), getegid().as_raw()) => {
+                Self::for_target(path).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Resolves the symbolic links of a path; the file itself need not exist yet.
@@ -93,16 +111,12 @@ impl AtomicFile {
     /// # Errors
     /// When the links form a loop, or may not be followed.
     pub fn resolve_symlinks(path: &Path) -> Result<PathBuf, FileError> {
-        let mut real = path.to_owned();
-        loop {
-            match std::fs::canonicalize(&real) {
-                // A loop of links is another error.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => match std::fs::read_link(&real) {
-                    Ok(next) => real = real.parent().unwrap_or(Path::new("/")).join(next),
-                    Err(_) => return Ok(real),
-                },
-                other => return other.map_err(|error| FileError::io(FileOp::Open, path, error)),
-            }
+        match shared::follow_trusted(path)? {
+            (end, None) => Ok(end),
+            (end, Some(_)) => match end.canonicalize() {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(end),
+                other => other.map_err(|error| FileError::io(FileOp::Open, path, error)),
+            },
         }
     }
 

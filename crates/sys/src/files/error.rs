@@ -73,6 +73,10 @@ pub enum FileErrorCause {
     Truncated,
     /// The name is not a single path component: it is empty, `.` or `..`, or contains a slash.
     BadName,
+    /// Another user has made the name in a shared directory.
+    Planted,
+    /// The file has a group that this user cannot give to the one that would replace it.
+    OtherGroup(u32),
     /// The code that produced the file's content failed with this message, not in a system call.
     Source(String),
 }
@@ -164,6 +168,15 @@ impl fmt::Display for FileError {
             }
             FileErrorCause::Truncated => f.write_str("it was truncated while it was read")?,
             FileErrorCause::BadName => f.write_str("that is not the name of a file in a directory")?,
+            FileErrorCause::Planted => {
+                f.write_str("another user has made this name in a shared directory (choose another name or directory)")?;
+            }
+            FileErrorCause::OtherGroup(group) => {
+                write!(
+                    f,
+                    "you are not in its group {group}, which it would lose (remove it, or choose another name)"
+                )?;
+            }
             FileErrorCause::Source(text) => write!(f, "{}", escaped(text))?,
         }
         self.remedy().map_or(Ok(()), |remedy| write!(f, " ({remedy})"))

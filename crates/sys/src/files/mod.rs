@@ -9,6 +9,7 @@
 //!
 //! This module knows no file formats.
 
+mod access;
 mod append_only;
 mod atomic_file;
 mod dir;
@@ -17,6 +18,7 @@ mod error;
 mod lease;
 mod locked;
 mod read_file;
+pub mod shared;
 mod space;
 mod temp_file;
 

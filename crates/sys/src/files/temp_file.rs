@@ -75,6 +75,9 @@ fn try_lock_temp_file(dir: &OpenDir, tmp: &OsStr, fd: &OwnedFd) -> nix::Result<T
 
 /// Removes a killed writer's file. Returns `false` if it is still being written, or cannot be removed.
 fn try_remove_leftover(dir: &OpenDir, tmp: &OsStr) -> bool {
+    if super::shared::is_planted(&dir.path_of(tmp)) {
+        return false;
+    }
     let disk = dir.disk();
     let old = match disk.open_to_write(dir.as_fd(), tmp) {
         Ok(old) => old,

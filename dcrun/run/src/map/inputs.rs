@@ -3,12 +3,12 @@
 use super::store::StoredObject;
 use crate::prepare::JobSetupError;
 use dc_spool::layout::MAP_DIR;
+use dc_sys::files::shared;
 use dc_sys::hash::identify_file;
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, IsTerminal, Seek};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// The beginnings of addresses that `fetch` in stages.sh knows.
@@ -25,9 +25,8 @@ pub(super) enum MapInput {
 
 /// Makes a file in TMPDIR that goes when it is closed.
 pub(super) fn unnamed_file() -> io::Result<File> {
-    let now_ns = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-    let path = std::env::temp_dir().join(format!("dc-map-{}-{now_ns}", std::process::id()));
-    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    let (path, file) =
+        shared::create_unforeseen(&std::env::temp_dir().join("dc-map"), shared::new_private_file)?;
     std::fs::remove_file(path)?;
     Ok(file)
 }

@@ -167,14 +167,21 @@ describe() {
         echo "${BASH_REMATCH[1]} ${BASH_REMATCH[2]}"
 }
 
+# meeting_directory STEM: prints a private directory of this user, with a random name if another user has taken STEM.
+meeting_directory() {
+    local found
+    mkdir -m 700 "$1" 2>/dev/null
+    for found in "$1" "$1".*; do
+        [[ ! -d $found || ! -O $found || -L $found ]] || { printf %s "$found"; return; }
+    done
+    mktemp -d "$1.XXXXXXXXXXXX"
+}
+
 # fetch URL: prints the path of a current copy in this node's cache, from which files go after a week without use.
 fetch() {
-    local cache=${DC_MAP_CACHE:-/var/tmp/dc-map-cache-$UID} copy
+    local cache=${DC_MAP_CACHE-} copy
+    [ -n "$cache" ] || cache=$(meeting_directory "/var/tmp/dc-map-cache-$UID") || return
     (umask 077 && mkdir -p "$cache") || return
-    if [ -z "${DC_MAP_CACHE-}" ] && [[ ! -O $cache || -L $cache ]]; then
-        echo "dc: $cache belongs to another user; name a directory in DC_MAP_CACHE" >&2
-        return 1
-    fi
     copy=$cache/dc-$(printf %s "$1" | sha256sum | head -c 32)
     exec 9>"$copy.lock" && flock 9 || return
     find "$cache" -maxdepth 1 -name 'dc-*.lock' -mtime +7 | while read -r old; do rm -f "${old%.lock}"{,.version,.new,.lock}; done

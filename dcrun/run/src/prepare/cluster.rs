@@ -106,14 +106,19 @@ pub(crate) fn prepare_new_cluster_job(
     let is_shared = matches!(&job.work, crate::request::SubtaskSource::Pieces(map) if map.shares_directory());
     let for_map =
         if is_shared && (draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty()) {
-            Some(PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())))
+            // Others can work out the UUID of a script's step.
+            let stem = PathBuf::from(format!("dc-map-{:.8}", draft.record.uuid.to_string()));
+            let name = dc_sys::files::shared::unforeseen_name(&stem)
+                .map_err(JobSetupError::system("name a directory"))?;
+            Some(name.with_added_extension("job"))
         } else {
             None
         };
     let is_logged = job.options.items.as_ref().is_some_and(|items| items.is_logged);
     let has_home = run_options.continues || is_logged || for_map.is_some();
     if !has_home {
-        crate::arrays::use_working_directory(&mut draft.record);
+        crate::arrays::use_working_directory(&mut draft.record)
+            .map_err(JobSetupError::system("name a directory"))?;
     }
     let home = if has_home {
         Some(draft.create_directory(directory.or(for_map.as_deref()), &files, at)?)

@@ -179,8 +179,7 @@ impl SacctmgrCli {
         let text = accounts::format_dump(&catalog, &setup.name);
         let default = format!("{}.cfg", setup.name);
         let file = file.unwrap_or(&default);
-        std::fs::write(file, text)
-            .map_err(|why| CliError::message(format!("cannot write {}: {why}", escaped(file))))?;
+        dc_sys::files::shared::write_output(file.as_ref(), text.as_bytes())?;
         Ok(0)
     }
 

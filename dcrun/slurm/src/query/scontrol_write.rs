@@ -5,7 +5,6 @@ use super::scontrol::expand_keyword;
 use super::submission::JobSubmission;
 use super::{SlurmQueryArgs, print_unprefixed_error};
 use dc_cli::CliError;
-use dc_model::syntax::escape::escaped;
 use dcrun_commands::CommandPrinter;
 use std::io::IsTerminal;
 
@@ -30,8 +29,7 @@ pub(super) fn run(
         Err(why) => return print_unprefixed_error(printer, &format!("job script retrieval failed: {why}")),
     };
     if file != "-" {
-        std::fs::write(&file, script)
-            .map_err(|why| CliError::message(format!("{}: {why}", escaped(&file))))?;
+        dc_sys::files::shared::write_output(file.as_ref(), script.as_ref())?;
         if !is_quiet {
             printer.print_line(&format!("batch script for job {id} written to {file}"))?;
         }

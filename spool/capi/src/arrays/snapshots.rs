@@ -9,6 +9,7 @@ use super::{ArrayError, Blocks, NamedArrays};
 use dc_domain::Domain;
 use dc_model::{Attempt, GridBlock, SubtaskId};
 use dc_spool::layout;
+use dc_sys::files::shared;
 use std::fs::File;
 use std::io::Write;
 use std::ops::Range;
@@ -39,6 +40,7 @@ impl Snapshots {
         step: u64,
         blocks: &Blocks,
     ) -> Result<(), ArrayError> {
+        shared::follow_trusted(&self.directory)?;
         if self.refusal_path(step).exists() {
             return Err(ArrayError::LateSnapshot(step));
         }
@@ -80,10 +82,21 @@ impl Snapshots {
 
     /// Refuses a snapshot, and leaves a mark: a restart from this step would succeed without it.
     pub fn refuse_after(&self, step: u64) -> ArrayError {
+        if let Err(error) = self.check_directory() {
+            return error;
+        }
         let path = self.refusal_path(step);
         match File::create(&path) {
             Ok(_) => ArrayError::LateSnapshot(step),
             Err(source) => ArrayError::File { path, source },
+        }
+    }
+
+    fn check_directory(&self) -> Result<(), ArrayError> {
+        shared::follow_trusted(&self.directory)?;
+        match shared::is_own(&self.directory) && self.directory.is_dir() {
+            true => Ok(()),
+            false => Err(ArrayError::NotShared(self.directory.clone())),
         }
     }
 
@@ -104,9 +117,7 @@ impl Snapshots {
     }
 
     fn begin_series(&mut self, blocks: &Blocks) -> Result<(), ArrayError> {
-        if !self.directory.is_dir() {
-            return Err(ArrayError::NotShared(self.directory.clone()));
-        }
+        self.check_directory()?;
         for own in blocks.own() {
             let path = self.path(self.attempt.0, own.subtask);
             std::fs::write(&path, encode_start(name_as_header(&path))).map_err(ArrayError::file(&path))?;

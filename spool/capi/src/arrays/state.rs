@@ -11,7 +11,7 @@ use dc_model::Restart;
 use dc_spool::checkpoint::{SavedSet, SavedSetList};
 use dc_spool::kernel::Kernel;
 use dc_spool::layout;
-use dc_spool::pending_state::PendingState;
+use dc_spool::pending_state::{PendingState, state_id};
 use dc_sys::files::OpenDir;
 use nix::unistd::{AccessFlags, access};
 use std::io::{self, Cursor, Read};
@@ -256,7 +256,9 @@ impl DeclaredState {
             if self.last_step > Some(header.step) {
                 return Err(ArrayError::UnreportedStep(header.step));
             }
-            let pending = PendingState::new(&directory, kernel.job_uuid()?, kernel.attempt()?);
+            let job = kernel.job_uuid()?;
+            let id = state_id(kernel.env().state_id.as_deref(), job);
+            let pending = PendingState::new(&directory, id, kernel.attempt()?);
             header.timings.clear();
             pending.prefix().clone_into(&mut header.file_prefix);
             if blocks.is_leader() {

@@ -248,7 +248,9 @@ impl FileGlob {
                 matches.iter_mut().filter(|_| at > 0).for_each(|parent| parent.path.push('/'));
                 matches = matches.iter().flat_map(|parent| component.matches_in(cwd, parent)).collect();
             }
-            for file in matches {
+            for file in
+                matches.into_iter().filter(|file| !dc_sys::files::shared::is_planted(&cwd.join(&file.path)))
+            {
                 let Ok(metadata) = cwd.join(&file.path).metadata() else { continue };
                 add_files(cwd, MatchedFile { matched: file.path.clone(), ..file }, &metadata, found);
             }

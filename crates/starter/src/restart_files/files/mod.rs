@@ -13,5 +13,7 @@ pub(super) mod writers;
 
 /// Whether dc has made a file of this name in the program's directory.
 pub(super) fn is_name_of_dc(name: &str) -> bool {
-    aside::is_aside_name(name) || name.starts_with(note::NOTE_PREFIX) || name == pattern_lock::LOCK_FILE
+    aside::is_aside_name(name)
+        || name.starts_with(note::NOTE_PREFIX)
+        || name.starts_with(pattern_lock::LOCK_FILE)
 }

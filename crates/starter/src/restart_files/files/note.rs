@@ -7,7 +7,7 @@ use crate::restart_files::rules::claim::FileClaim;
 use crate::restart_files::rules::evidence::{Evidence, FileVersion};
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
 use dc_model::{JobUuid, SubtaskId};
-use dc_sys::files::{AtomicFile, FileError};
+use dc_sys::files::{AtomicFile, FileError, FileOp, shared};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -90,7 +90,8 @@ impl RestartNote {
 /// The file of a note. It exists only while the note says something.
 #[derive(Debug)]
 pub struct NoteFile {
-    path: PathBuf,
+    stem: PathBuf,
+    path: Option<PathBuf>,
     /// What the names of this job's notes begin with.
     job_prefix: String,
     content: RestartNote,
@@ -99,9 +100,14 @@ pub struct NoteFile {
 impl NoteFile {
     pub fn open(cwd: &Path, job: JobUuid, subtask: SubtaskId) -> Self {
         let job_prefix = format!("{NOTE_PREFIX}{job}-");
-        let path = cwd.join(format!("{job_prefix}{subtask}"));
-        let content = RestartNote::read(&path);
-        Self { path, job_prefix, content }
+        let stem = cwd.join(format!("{job_prefix}{subtask}"));
+        let mut found = shared::find_own(&stem);
+        // A node that was cut off may have left one beside its successor's.
+        found.sort_by_cached_key(|path| path.metadata().and_then(|found| found.modified()).ok());
+        let path = found.pop();
+        found.into_iter().for_each(|older| drop(fs::remove_file(older)));
+        let content = path.as_deref().map(RestartNote::read).unwrap_or_default();
+        Self { stem, path, job_prefix, content }
     }
 
     pub fn content(&self) -> &RestartNote {
@@ -110,12 +116,16 @@ impl NoteFile {
 
     /// The notes of all other jobs in the directory.
     pub fn others(&self) -> Vec<RestartNote> {
-        let directory = self.path.parent().unwrap_or(Path::new("."));
+        let directory = self.stem.parent().unwrap_or(Path::new("."));
         let mut notes = Vec::new();
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
-            if name.starts_with(NOTE_PREFIX) && !name.starts_with(&self.job_prefix) && path.is_file() {
+            if name.starts_with(NOTE_PREFIX)
+                && !name.starts_with(&self.job_prefix)
+                && path.is_file()
+                && !shared::is_planted(&path)
+            {
                 notes.push(RestartNote::read(&path));
             }
         }
@@ -137,12 +147,17 @@ impl NoteFile {
         }
         self.content = note;
         if self.content == RestartNote::default() {
-            let _ = fs::remove_file(&self.path); // Writing it may have failed.
+            let _ = self.path.take().map(fs::remove_file); // Writing it may have failed.
             return Ok(());
         }
         let mut writer = ByteWriter::new();
         NoteFormat::put(&self.content, &mut writer);
-        let mut file = AtomicFile::for_target(&self.path)?;
+        let path = match self.path.take() {
+            Some(path) => path,
+            None => shared::unforeseen_name(&self.stem)
+                .map_err(|error| FileError::io(FileOp::Create, &self.stem, error))?,
+        };
+        let mut file = AtomicFile::for_target(self.path.insert(path))?;
         file.append(&writer.bytes)?;
         file.commit_target()
     }

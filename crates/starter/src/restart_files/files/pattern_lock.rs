@@ -6,6 +6,7 @@
 use super::glob::MatchedFile;
 use crate::client::lock::whole_file_lock;
 use dc_model::JobUuid;
+use dc_sys::files::shared;
 use dc_sys::hash::hash64;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -64,7 +65,12 @@ impl PatternLock {
         is_script: bool,
         has_claim: bool,
     ) -> Option<Self> {
-        let path = cwd.join(LOCK_FILE);
+        let mut path = cwd.join(LOCK_FILE);
+        if shared::is_planted(&path) {
+            // This user's jobs then meet in a file of their own.
+            path =
+                shared::find_own(&path).into_iter().next().or_else(|| shared::unforeseen_name(&path).ok())?;
+        }
         let patterns_start = range_start(is_script, &format!("{patterns:?}"));
         let own_offset = (hash64(&job.0) % RANGE_SIZE).cast_signed();
         let own_byte = if has_claim { own_offset } else { patterns_start + own_offset };

@@ -464,17 +464,19 @@ impl StoredCheckpoint {
     }
 }
 
-/// Replaces the TMPDIR of any run of a script, `BASE/dc-JOB-UUID/RUN`, by that of this run at the start of each path.
+/// Replaces the TMPDIR of any run of a script, `BASE/dc-JOB-UUID.RANDOM/RUN`, by that of this run at the start of each path.
 fn move_into_tmpdir(contents: &mut StoredGeneration, tmpdir: &str) {
     // A resumed script has another number, and the same UUID.
     let Some(job) = tmpdir.rsplit('/').nth(1).filter(|name| name.starts_with("dc-")) else { return };
-    let uuid = job.rsplit('-').next().unwrap_or(job);
-    let end_of_job = format!("-{uuid}/");
+    let stem = job.split('.').next().unwrap_or(job);
+    let end_of_stem = format!("-{}", stem.rsplit('-').next().unwrap_or(stem));
     let files = contents.files.iter_mut().map(|file| &mut file.path);
     let links = contents.links.iter_mut().flat_map(|link| [&mut link.path, &mut link.target]);
     for path in contents.names.iter_mut().chain(files).chain(links) {
-        if let Some((_, from_run)) = path.split_once(&end_of_job)
-            && let Some((_, inside)) = from_run.split_once('/')
+        // The paths that release 1.0.0 has stored have no random part.
+        if let Some((_, after_stem)) = path.split_once(&end_of_stem)
+            && after_stem.starts_with(['.', '/'])
+            && let Some(inside) = after_stem.splitn(3, '/').nth(2)
         {
             *path = format!("{tmpdir}/{inside}");
         }

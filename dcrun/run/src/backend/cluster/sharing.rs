@@ -6,11 +6,10 @@ use crate::request::{NewJobRequest, RequestError, SubtaskSource};
 use dc_client::log::NodeOutputReader;
 use dc_client::nodes::SocketNodeConnector;
 use dc_model::cluster::NodeRow;
-use dc_sys::files::escaped;
-use std::fs::File;
+use dc_sys::files::{escaped, shared};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// After this time the nodes that were not asked count as unknown.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
@@ -25,9 +24,8 @@ impl DirectoryProbe {
     pub fn new(directory: &Path, scheduler: &SchedulerSession) -> Option<Self> {
         let connector = SocketNodeConnector::new(&scheduler.target, |_| {}).ok()?;
         let reader = NodeOutputReader::new(Some(Arc::new(connector)), nix::unistd::geteuid().as_raw());
-        let now_ns = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        let path = directory.join(format!(".dc-probe-{}-{now_ns}", std::process::id()));
-        File::create_new(&path).ok()?;
+        let (path, _) =
+            shared::create_unforeseen(&directory.join(".dc-probe"), shared::new_private_file).ok()?;
         Some(Self { path, reader })
     }
 

@@ -90,5 +90,6 @@ fn check_parent_writable(path: &Path) -> Result<(), String> {
         });
     }
     access(directory, AccessFlags::W_OK | AccessFlags::X_OK)
-        .map_err(|errno| format!("the directory cannot be written: {}", errno.desc()))
+        .map_err(|errno| format!("the directory cannot be written: {}", errno.desc()))?;
+    AtomicFile::check_target(&real).map_err(|error| error.to_string())
 }

@@ -59,7 +59,8 @@ fn check_movable(
     if has_tiles(record) && (ranks > blocks || options.ranks == blocks) {
         return Err(FixedRanks::Tiles);
     }
-    SavedSetList::read_latest(&arrays::directory(record, spool)).ok_or(FixedRanks::OwnCheckpoints).map(Some)
+    let directory = arrays::directory(record, spool).ok_or(FixedRanks::OwnCheckpoints)?;
+    SavedSetList::read_latest(&directory).ok_or(FixedRanks::OwnCheckpoints).map(Some)
 }
 
 fn has_tiles(record: &JobRecord) -> bool {

@@ -6,13 +6,14 @@
 
 use super::formats::{Content, FrameIndex, Layout, YAML_FOOTER, correct_dcd_header};
 use crate::messages;
-use dc_sys::files::escaped;
+use dc_sys::files::{AtomicFile, escaped, shared};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+const PART_SUFFIX: &str = ".dc-part";
 const LINKS_MAX: usize = 40;
 /// LAMMPS compresses a dump with such a name, or writes it in binary, and then does not append.
 const NOT_APPENDED_EXTENSIONS: [&str; 9] =
@@ -27,6 +28,9 @@ pub(crate) struct OutputFile {
 impl OutputFile {
     /// Follows symbolic links, so that the parts lie beside the data. `None` if there is no regular file and no part.
     pub(crate) fn find(name: &Path) -> Option<Self> {
+        if shared::is_planted(name) {
+            return None;
+        }
         let mut path = name.to_owned();
         for _ in 0..LINKS_MAX {
             // Such a link leads to a stream of the process that follows it.
@@ -39,7 +43,7 @@ impl OutputFile {
         let extension = name.extension().unwrap_or_default();
         let is_plain_text = !NOT_APPENDED_EXTENSIONS.iter().any(|known| extension == *known);
         let file = Self { path, is_plain_text };
-        if file.path.is_file() || file.part(1).is_file() { Some(file) } else { None }
+        if file.path.is_file() || !file.parts().is_empty() { Some(file) } else { None }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -61,15 +65,35 @@ impl OutputFile {
     }
 
     fn part(&self, number: usize) -> PathBuf {
-        self.with_suffix(&format!(".dc-part{number}"))
+        self.with_suffix(&format!("{PART_SUFFIX}{number}"))
+    }
+
+    /// The numbers of the parts, in order. They have gaps where another user has taken a name.
+    fn part_numbers(&self) -> Vec<usize> {
+        let prefix = self.with_suffix(PART_SUFFIX);
+        let prefix = prefix.file_name().unwrap_or_default().to_string_lossy();
+        let mut numbers = Vec::new();
+        for entry in fs::read_dir(self.path.with_file_name(".")).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            numbers.extend(
+                name.to_string_lossy().strip_prefix(&*prefix).and_then(|end| end.parse::<usize>().ok()),
+            );
+        }
+        numbers.retain(|number| self.part(*number).is_file() && !shared::is_planted(&self.part(*number)));
+        numbers.sort_unstable();
+        numbers
     }
 
     fn parts(&self) -> Vec<PathBuf> {
-        (1..).map(|number| self.part(number)).take_while(|part| part.exists()).collect()
+        self.part_numbers().into_iter().map(|number| self.part(number)).collect()
     }
 
     fn next_part(&self) -> PathBuf {
-        self.part(self.parts().len() + 1)
+        let mut number = self.part_numbers().pop().unwrap_or(0) + 1;
+        while self.part(number).symlink_metadata().is_ok() {
+            number += 1;
+        }
+        self.part(number)
     }
 
     /// The parts, and then the file itself.
@@ -93,9 +117,10 @@ impl OutputFile {
         if self.identical_last_part()?.is_some() {
             return Ok(());
         }
-        let part = self.next_part();
-        fs::copy(&self.path, &part)?;
-        File::open(part)?.sync_data()
+        let original = File::open(&self.path)?;
+        let part = shared::new_private_file(&self.next_part())?;
+        part.set_permissions(original.metadata()?.permissions())?;
+        write_durably(part, original, false)
     }
 
     /// Removes the copy of a file that has turned out to be an input.
@@ -117,7 +142,7 @@ impl OutputFile {
     }
 
     fn tell_of_parts(&self) {
-        if self.part(1).exists() {
+        if !self.parts().is_empty() {
             let name = escaped(&self.path);
             messages::print_message(&format!(
                 "what was written to {name} before a restart is in {name}.dc-part*"
@@ -195,9 +220,9 @@ impl OutputFile {
             return Ok(());
         }
         if index.is_compressed {
-            let rewritten = self.with_suffix(".dc-new");
-            write_durably(File::create(&rewritten)?, Content::open(piece, 0)?.take(kept_bytes), true)?;
-            return fs::rename(rewritten, piece);
+            let mut rewritten = GzEncoder::new(AtomicFile::for_target(piece)?, Compression::default());
+            io::copy(&mut Content::open(piece, 0)?.take(kept_bytes), &mut rewritten)?;
+            return Ok(rewritten.finish()?.commit_target()?);
         }
         File::options().write(true).open(piece)?.set_len(kept_bytes)?;
         if index.is_dcd {
@@ -249,7 +274,6 @@ impl OutputFile {
         if indexes[first].is_dcd {
             correct_dcd_header(&pieces[first], None)?;
         }
-        // The last pieces go first, so that no gap in the numbers hides a part.
         for piece in pieces[first + 1..].iter().rev() {
             fs::remove_file(piece)?;
         }

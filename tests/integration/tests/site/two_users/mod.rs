@@ -9,6 +9,7 @@ mod hooks;
 mod protection;
 mod scripts;
 mod set_up;
+mod shared_directories;
 mod site;
 mod ssh;
 mod submitter;
