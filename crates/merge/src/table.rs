@@ -3,7 +3,7 @@
 pub(crate) mod cell;
 
 use crate::{MergeError, MergePart, ResultStreamError};
-use cell::{DEFAULT_COLUMN_NAME, append_csv_row, escape_formula, read_result_as_text, result_fields};
+use cell::{DEFAULT_COLUMN_NAME, append_csv_row, read_result_as_text, result_fields};
 use dc_model::SubtaskArgs;
 use dc_spool::result::ResultStore;
 use dc_sys::files::AtomicFile;
@@ -134,11 +134,11 @@ impl ResultTableWriter<'_> {
         append_csv_row(&mut piece, self.separator, names.iter().map(Vec::as_slice));
         for row in &self.sheet.rows {
             let text = self.result_text(row)?;
-            let mut cells = vec![Cow::from(&b""[..]); columns.names.len()];
+            let mut cells = vec![&b""[..]; columns.names.len()];
             for (name, value) in text.iter().flat_map(|text| result_fields(text)) {
                 // All names are known: a result that has changed since is rejected when it is opened.
                 if let Some(cell) = columns.index_by_name.get(name).and_then(|at| cells.get_mut(*at)) {
-                    *cell = escape_formula(value);
+                    *cell = value;
                 }
             }
             let status = match (&row.failed, &text) {
@@ -147,7 +147,6 @@ impl ResultTableWriter<'_> {
                 (None, Some(_)) if row.is_outdated => "done by an earlier program",
                 (None, Some(_)) => "done",
             };
-            let cells = cells.iter().map(|cell| &cell[..]);
             append_csv_row(
                 &mut piece,
                 self.separator,

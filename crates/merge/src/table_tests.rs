@@ -38,6 +38,17 @@ fn plain_text_result_is_one_cell() {
 }
 
 #[test]
+fn parameters_and_headers_are_no_formulas() {
+    let spool = TestSpool::new();
+    let values = ["=A1", "\t@x", "--fast", "-1e-3", "-0,5", "+5%"];
+    let parts = (0..).zip(values).map(|(i, value)| (value, spool.add_result(i, None, TEXT, b"1")));
+    let sheet = TableMergeInput { columns: vec![b"=B2".to_vec()], ..sheet(parts) };
+    table(&spool.merged_file_path(), &sheet, b';', true, &spool.results).unwrap();
+    let rows = fs::read_to_string(spool.merged_file_path()).unwrap().replace(";1;done\n", "|");
+    assert_eq!(rows, "'=B2;result;status\n'=A1|'\t@x|'--fast|-1e-3|-0,5|+5%|");
+}
+
+#[test]
 fn name_value_lines_become_columns() {
     let of = |texts: &[&str]| merged_csv(texts).replace(",done\n", ";");
     assert_eq!(of(&["e=5\nsteps = 7\n", "steps=8\n\ne=\n"]), "eta,e,steps,status\n1,5,7;1,,8;");

@@ -3,7 +3,7 @@
 use super::{CliError, CommandPrinter, to_json_line, watch};
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_model::syntax::escape::escape_controls;
+use dc_model::syntax::escape::{escape_controls, escape_formula};
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -147,13 +147,9 @@ impl<R> ListLayout<'_, R> {
         match &self.form {
             TableForm::Aligned => Ok(table::render_table(columns, rows, self.has_header, self.optional)),
             TableForm::Csv => {
-                // A spreadsheet would run another user's job name as a formula.
-                let escape_formula = |cell: String| {
-                    if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell }
-                };
                 let mut csv = csv::Writer::from_writer(Vec::new());
                 for line in lines {
-                    csv.write_record(line.into_iter().map(escape_formula))?;
+                    csv.write_record(line.iter().map(|cell| escape_formula(cell.as_bytes())))?;
                 }
                 csv.flush()?;
                 Ok(String::from_utf8_lossy(csv.get_ref()).into_owned())

@@ -2,8 +2,8 @@
 
 use crate::{Layout, MergeError, MergePart, value};
 use dc_model::job::TABLE_RESULT_BYTES_MAX;
+use dc_model::syntax::escape::escape_formula;
 use dc_spool::result::ResultReader;
-use std::borrow::Cow;
 use std::collections::HashSet;
 use std::io::Read;
 
@@ -50,21 +50,10 @@ fn split_name_and_value(line: &[u8]) -> Option<(&[u8], &[u8])> {
     is_name.then(|| (name, value.get(1..).unwrap_or_default().trim_ascii()))
 }
 
-/// Escapes a cell: text that a spreadsheet would run as a formula gets a leading apostrophe; numbers are unchanged.
-pub(super) fn escape_formula(cell: &[u8]) -> Cow<'_, [u8]> {
-    // Fortran writes exponents with a D.
-    let is_number = |word: &str| word.replace(['d', 'D'], "e").parse::<f64>().is_ok();
-    let are_numbers =
-        || std::str::from_utf8(cell).is_ok_and(|text| text.split_ascii_whitespace().all(is_number));
-    match cell.first() {
-        Some(b'=' | b'+' | b'-' | b'@') if !are_numbers() => [b"'", cell].concat().into(),
-        _ => cell.into(),
-    }
-}
-
-/// Appends a row, with CSV's quotes where a cell needs them.
+/// Appends a row, with CSV's quotes where a cell needs them, and without formulas.
 pub(super) fn append_csv_row<'a>(out: &mut Vec<u8>, separator: u8, cells: impl Iterator<Item = &'a [u8]>) {
     for (at, cell) in cells.enumerate() {
+        let cell = &*escape_formula(cell);
         if at > 0 {
             out.push(separator);
         }

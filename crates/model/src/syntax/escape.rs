@@ -1,6 +1,7 @@
 //! Displays paths and other untrusted text safely: on one line, without control characters or characters that
 //! change the writing direction.
 
+use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::fmt::{self, Write as _};
 use std::os::unix::ffi::OsStrExt;
@@ -13,6 +14,22 @@ pub struct EscapedText<'a>(&'a [u8]);
 #[must_use]
 pub fn escaped<T: AsRef<OsStr> + ?Sized>(text: &T) -> EscapedText<'_> {
     EscapedText(text.as_ref().as_bytes())
+}
+
+/// Escapes a cell of CSV: text that a spreadsheet would run as a formula gets a leading apostrophe, and numbers stay.
+#[must_use]
+pub fn escape_formula(cell: &[u8]) -> Cow<'_, [u8]> {
+    // Fortran writes exponents with a D, and many languages have a decimal comma.
+    let is_number = |word: &str| {
+        word.trim_end_matches('%').replace(['d', 'D'], "e").replace(',', ".").parse::<f64>().is_ok()
+    };
+    let are_numbers =
+        || std::str::from_utf8(cell).is_ok_and(|text| text.split_ascii_whitespace().all(is_number));
+    // A spreadsheet may remove the blanks before a formula.
+    match cell.trim_ascii_start().first() {
+        Some(b'=' | b'+' | b'-' | b'@') if !are_numbers() => [b"'", cell].concat().into(),
+        _ => cell.into(),
+    }
 }
 
 /// Whether `c` is a formatting character that reorders or hides text.
