@@ -118,7 +118,7 @@ fn is_this_host(host: &str) -> bool {
     own.to_string_lossy().split('.').next() == host.split('.').next()
 }
 
-fn state_directory() -> Option<PathBuf> {
+pub fn state_directory() -> Option<PathBuf> {
     history::state_directory(|name| std::env::var_os(name))
 }
 

@@ -14,6 +14,7 @@ mod export;
 mod guard;
 mod job;
 mod job_list;
+mod link_file;
 mod listings;
 mod local;
 mod output;
@@ -33,6 +34,7 @@ use dc_cli::CliError;
 use dc_client::{SchedulerAddressSource, SchedulerTarget};
 use dc_model::exit;
 use dc_model::syntax::shell::quoted;
+use link_file::LinkFile;
 use local::LocalJobs;
 use server::{WebListenAddress, WebListener};
 use std::io::Write;
@@ -83,6 +85,9 @@ struct DcwebCli {
     /// Print for dcrun, and end soon after standard input does
     #[arg(long, hide = true)]
     for_dcrun: bool,
+    /// Only the user reads dcrun's messages
+    #[arg(long, hide = true, requires = "for_dcrun")]
+    print_token: bool,
 }
 
 fn main() -> ExitCode {
@@ -108,7 +113,13 @@ fn run(cli: DcwebCli) -> Result<(), CliError> {
     let url = url.map(|url| url.expand(&app.host, &listener.address)).transpose();
     let url = url.map_err(|why| CliError::message(format!("--url: {why}")))?;
     let access = WebAccessPolicy { token, url, address: listener.address.clone() };
-    let (link, tunnel) = access.link_and_tunnel_hint(&app.user, &app.host);
+    let (mut link, tunnel) = access.link_and_tunnel_hint(&app.user, &app.host);
+    let may_print_token = if cli.for_dcrun { cli.print_token } else { link_file::may_print_token() };
+    let is_withheld = access.token.is_some() && !may_print_token;
+    let kept_link = if is_withheld { Some(LinkFile::write(&link, &app.host)?) } else { None };
+    if let Some(file) = &kept_link {
+        link = format!("the link in {}", quoted(file.path()));
+    }
     let announce = || {
         if cli.for_dcrun {
             return writeln!(std::io::stderr(), "watch at {link}\n{}\n", tunnel.unwrap_or_default());

@@ -159,7 +159,7 @@ pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
         }
         _ => "HOST:PORT".to_owned(),
     };
-    Ok(format!("dcd join {} --scheduler {address}", run_program(command, String::new())?.0.trim()))
+    Ok(format!("echo {} | dcd join - --scheduler {address}", run_program(command, String::new())?.0.trim()))
 }
 
 /// Runs a program and returns its standard output and error. On failure, the error carries the program's own message.

@@ -296,10 +296,9 @@ pub static NODE_CONTAINER: ConfigKey<ProgramKind> = ConfigKey {
     derived_default: Some("apptainer, singularity or ch-run, whichever the node has"),
     is_reloadable: false,
 };
-/// Which resource limits a node enforces. By default dcrun's `--mem` is a limit only on request: jobs written for
-/// release 0.1.0 may use more.
+/// Which resource limits a node enforces.
 pub static NODE_ENFORCE: ConfigKey<KeywordKind<EnforcedLimits>> =
-    restart_key("node", "enforce", keyword_kind(), EnforcedLimits::BATCH);
+    restart_key("node", "enforce", keyword_kind(), EnforcedLimits::ALL);
 pub static NODE_SPEED: ConfigKey<SpeedFactorKind> = reloadable_key("node", "speed", SpeedFactorKind, 0);
 pub static NODE_KILL: ConfigKey<KeywordKind<KillSetting>> =
     restart_key("node", "kill", keyword_kind(), KillSetting::Auto);

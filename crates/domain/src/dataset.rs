@@ -4,9 +4,40 @@
 use super::{CellInterpretation, Domain, DomainError, DomainSelection};
 use crate::formats::netcdf;
 use crate::netcdf::{NetCdfHeader, NetCdfVariable};
+use crate::variable::{find_variable, locate_grid};
 
 /// The maximum number of bytes read from a dataset at once.
 pub(super) const READ_CHUNK_BYTES: u64 = 1 << 20;
+/// The most chunks of one grid. Each is looked for, also if a header of a few bytes only claims it.
+const CHUNKS_MAX: u64 = 1 << 20;
+/// The most bytes that are unpacked in one piece. A megabyte of a compressed file can claim a gigabyte.
+pub(super) const UNPACKED_BYTES_MAX: u64 = 1 << 30;
+
+/// Refuses to read a variable along the dimensions that `is_read` accepts, if its chunks are too many or too large.
+pub(super) fn check_chunks(
+    data: &dyn ArrayDataset,
+    variable: &NetCdfVariable,
+    is_read: impl Fn(usize) -> bool,
+) -> Result<(), DomainError> {
+    let header = data.header();
+    let nth = header.variables.iter().position(|it| it.name == variable.name);
+    let Some(lengths) = nth.and_then(|nth| data.chunk_lengths(nth)) else { return Ok(()) };
+    let mut count: u64 = 1;
+    let mut bytes = u64::from(variable.kind.bytes());
+    for (dimension, length) in variable.dimensions.iter().rev().zip(lengths.into_iter().rev()) {
+        bytes = bytes.saturating_mul(length);
+        if is_read(*dimension) {
+            count = count.saturating_mul(header.dimensions[*dimension].length.div_ceil(length.max(1)));
+        }
+    }
+    if count > CHUNKS_MAX {
+        return Err(DomainError::TooManyChunks { count, max: CHUNKS_MAX });
+    }
+    if bytes > UNPACKED_BYTES_MAX {
+        return Err(DomainError::ChunksTooLarge { bytes });
+    }
+    Ok(())
+}
 
 pub trait ArrayDataset: std::fmt::Debug {
     /// The dataset's header, with the number of records filled in.
@@ -42,6 +73,10 @@ impl Domain {
         meaning: CellInterpretation,
         mut selection: DomainSelection,
     ) -> Result<(Self, DomainSelection), DomainError> {
+        let variable = find_variable(data.header(), selection.variable.as_deref())?;
+        let is_weights = meaning == CellInterpretation::Weights;
+        let place = locate_grid(data.header(), variable, &selection, is_weights)?;
+        check_chunks(data, variable, |axis| place.axes.contains(&axis) || place.level_axis == Some(axis))?;
         let grid =
             netcdf::NetCdfGridReader::try_new(data.header(), data.len_bytes(), meaning, &mut selection)?;
         Ok((grid.read(data)?, selection))
@@ -54,6 +89,7 @@ pub(super) fn for_each_chunk(
     variable: &NetCdfVariable,
     mut take: impl FnMut(&[u8]) -> Result<(), DomainError>,
 ) -> Result<(), DomainError> {
+    check_chunks(data, variable, |_| true)?;
     let header = data.header();
     let records = if header.is_record_variable(variable) { header.records.unwrap_or(0) } else { 1 };
     let (bytes, distance) = (header.value_bytes(variable), header.record_stride_bytes());

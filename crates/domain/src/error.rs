@@ -195,6 +195,12 @@ pub enum DomainError {
     CostOverflow,
     #[error("no memory for the {bytes} bytes that the grid takes")]
     OutOfMemory { bytes: u64 },
+    #[error("it is stored in {count} chunks, and dc reads up to {max}: write it with larger chunks")]
+    TooManyChunks { count: u64, max: u64 },
+    #[error(
+        "{bytes} bytes of it would be unpacked at once, which is too much: write it with smaller chunks or tiles"
+    )]
+    ChunksTooLarge { bytes: u64 },
     #[error("the domain is empty: none of its {nx} × {ny} cells is effective (in a PBM 1 is effective)")]
     Empty { nx: u32, ny: u32 },
 }

@@ -127,7 +127,7 @@ impl fmt::Display for Restart {
 }
 
 /// A job's unique name, used in every file: 128 random bits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct JobUuid(pub [u8; 16]);
 
 impl JobUuid {

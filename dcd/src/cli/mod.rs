@@ -23,7 +23,7 @@ use std::process::ExitCode;
 const PROGRAM_NAME: &str = "dcd";
 
 const EXAMPLES: &str = "Examples:
-  dcd join TOKEN             # once; dcsched token makes one
+  echo TOKEN | dcd join -    # once; dcsched token makes one
   dcd doctor                 # check this host
   dcd run --name n1          # serve as the node n1
   dcd --print-topology       # draw its cores

@@ -104,12 +104,7 @@ impl NodeHostFacts {
             },
             // The kill mode's availability was checked at startup.
             kill: self.abilities.choose_kill_mode(settings.kill).unwrap_or(self.abilities.kill),
-            limits: CgroupLimitSupport {
-                memory: enforced.memory,
-                pids: false,
-                cpuset: enforced.cores,
-                scripts: enforced.scripts,
-            },
+            limits: CgroupLimitSupport { memory: enforced.memory, pids: false, cpuset: enforced.cores },
             devices: hardware.inventory.devices.clone(),
             missing_hardware: hardware.missing(settings, &self.discovered.topology).unwrap_or_default(),
             load_centi: load_average_hundredths(),

@@ -138,17 +138,16 @@ impl AgentHost for NodeSystem {
             self.deferred_launches.resumed.insert(uuid);
         }
         let asked = std::mem::replace(&mut hello.host, self.starter_host());
-        hello.host.enforced.memory |= asked.enforced.memory;
         hello.host.is_script = asked.is_script;
         hello.host.linger_ms = asked.linger_ms;
         hello.host.throttled_tasks = asked.throttled_tasks;
         hello.host.reports_usage = asked.reports_usage;
         hello.host.silence_look_ms = asked.silence_look_ms;
-        if hello.host.enforced.scripts {
-            hello.host.enforced.memory |= asked.enforced.scripts;
+        if hello.host.enforced.memory {
             hello.host.step_bytes = asked.step_bytes;
             hello.host.script_memory = asked.script_memory;
         }
+        hello.host.enforced.memory |= asked.enforced.memory;
         let own_spool = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if own_spool.is_none() {
             let dir = self.state.job_dir(uuid);

@@ -276,7 +276,7 @@ fn format_node_summary(nodes: &[ListedNode]) -> String {
         );
     }
     if let loose @ 1.. =
-        nodes.iter().filter(|node| node.enforced.is_some_and(|it| !(it.cores && it.scripts))).count()
+        nodes.iter().filter(|node| node.enforced.is_some_and(|it| it != EnforcedLimits::ALL)).count()
     {
         line += &format!("; cores or memory not enforced on {loose} (-o name,enforced)");
     }

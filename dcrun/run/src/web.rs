@@ -3,6 +3,7 @@
 use crate::messages;
 use nix::unistd::Pid;
 use std::io::{self, BufRead, BufReader};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -26,6 +27,9 @@ pub(crate) fn show(directory: Option<&Path>, at_scheduler: Option<&(u64, String)
 fn spawn_dcweb(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?.with_file_name("dcweb"));
     command.arg("--for-dcrun");
+    if dc_sys::files::is_private_stream(io::stderr().as_fd()) {
+        command.arg("--print-token");
+    }
     match at_scheduler {
         Some((id, place)) => command.arg(format!("--job={id}")).arg(format!("--sched={place}")),
         None => command.arg("--").args(directory),

@@ -92,7 +92,7 @@ fn current_user() -> String {
 fn print_next_steps(place: &StatePaths, is_named: bool, out: &mut dyn Write) -> std::io::Result<()> {
     let state = if is_named { format!(" --state {}", shell_quote(&place.state)) } else { String::new() };
     writeln!(out, "next, here:       dcsched token{state}")?;
-    writeln!(out, "next, on a node:  dcd join TOKEN --scheduler HOST:PORT")?;
+    writeln!(out, "next, on a node:  echo TOKEN | dcd join - --scheduler HOST:PORT")?;
     writeln!(out, "or, by hand:      dcd keygen, then here: dcsched trust{state} node NAME FINGERPRINT")
 }
 

@@ -3,7 +3,6 @@
 use super::CliError;
 use dc_model::exit;
 use dcsched::smtp::{self, MailMessage};
-use std::io::Read;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
@@ -33,9 +32,8 @@ pub fn run(args: &MailArgs) -> Result<u8, CliError> {
             "no mail is sent: set mail_server in [scheduler] of dc.toml, such as \"localhost:25\"",
         )
     })?;
-    let mut body = Vec::new();
-    let read = std::io::stdin().read_to_end(&mut body);
-    read.map_err(|error| CliError::message(format!("cannot read standard input: {error}")))?;
+    let body = dc_sys::files::read_at_most(std::io::stdin(), dc_sys::files::INPUT_BYTES_MAX)
+        .map_err(|error| CliError::message(format!("cannot read standard input: {error}")))?;
     let to: Vec<&str> = args.to.iter().map(String::as_str).collect();
     smtp::send(&server, &MailMessage { to: &to, subject: &args.subject, body: &body })
         .map_err(CliError::message)?;

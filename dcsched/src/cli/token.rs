@@ -53,7 +53,7 @@ pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     print_notice(&format!(
         "valid once, until {expires}; keep it secret: whoever uses it first joins the cluster"
     ));
-    print_notice(&format!("on the {role}'s host: dcd join{client} TOKEN --scheduler HOST:PORT"));
+    print_notice(&format!("on the {role}'s host: echo TOKEN | dcd join{client} - --scheduler HOST:PORT"));
     if let Some(access) = place.access
         && !access.is_listening
     {

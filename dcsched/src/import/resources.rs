@@ -91,7 +91,7 @@ impl ResourceRules {
     /// The value of `enforce`.
     pub fn enforced_limits(self) -> &'static str {
         match (self.confines_cores, self.confines_memory) {
-            (true, true) => "batch",
+            (true, true) => "all",
             (true, false) => "cores",
             (false, true) => "memory",
             (false, false) => "none",

@@ -330,7 +330,7 @@ fn check_file_unchanged(path: &Path, hash: &str) -> Result<(), DomainError> {
 
 /// Adds the reference system from the `.prj` file beside an ESRI grid.
 fn with_projection(mut map: GeoReference, grid: &Path) -> GeoReference {
-    match std::fs::read_to_string(grid.with_extension("prj")) {
+    match dc_sys::files::read_input_text(grid.with_extension("prj")) {
         Ok(wkt) if wkt.contains('[') => map.set_wkt(&wkt),
         Ok(_) => map.dropped.push("the reference system, whose .prj file is not well-known text".to_owned()),
         Err(_) => {}

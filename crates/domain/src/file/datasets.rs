@@ -1,6 +1,7 @@
 //! Opens the formats that have variables: NetCDF, Zarr, GeoTIFF and raw values.
 
 use super::{netcdf4, raw, tiff, zarr};
+use crate::dataset::UNPACKED_BYTES_MAX;
 use crate::netcdf::{NETCDF_MAGIC, NetCdfHeader};
 use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference};
 use dc_model::syntax::text::FileText;
@@ -71,8 +72,11 @@ pub(super) fn unreadable(error: io::Error) -> DomainError {
     })
 }
 
-/// Allocates a zeroed buffer whose size comes from a file; fails if memory is short.
+/// Allocates a zeroed buffer whose size comes from a file; fails if that is too large, or memory is short.
 pub(super) fn try_alloc_buffer(bytes: u64) -> Result<Vec<u8>, DomainError> {
+    if bytes > UNPACKED_BYTES_MAX {
+        return Err(DomainError::ChunksTooLarge { bytes });
+    }
     let (mut all, len) = (Vec::new(), usize::try_from(bytes).unwrap_or(usize::MAX));
     all.try_reserve_exact(len).map_err(|_| DomainError::OutOfMemory { bytes })?;
     all.resize(len, 0);

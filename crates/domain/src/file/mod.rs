@@ -22,12 +22,12 @@ use crate::mesh::{MeshOrigin, NetCdfCells, PartitionedMesh};
 use dc_model::format::format_count;
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
 use dc_model::syntax::escape::escaped;
-use dc_sys::files::FileError;
+use dc_sys::files::{FileError, INPUT_BYTES_MAX, read_open_input};
 use dc_sys::hash::{hash_chunks, identify_file};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
@@ -142,13 +142,11 @@ pub fn read(
     meaning: CellInterpretation,
     selection: DomainSelection,
 ) -> Result<DomainFile, DomainFileError> {
-    let mut file = File::open(path)?;
+    let file = File::open(path)?;
     if is_stored(path) {
         return read_with_identity(file, path, Some(path), meaning, selection);
     }
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    from_bytes(path, &bytes, meaning, selection)
+    from_bytes(path, &read_open_input(&file, INPUT_BYTES_MAX)?, meaning, selection)
 }
 
 /// Reads a domain like [`read`], from a file's content in memory.

@@ -4,8 +4,8 @@
 use crate::DomainError;
 use crate::mesh::MeshGraph;
 use dc_model::syntax::escape::escaped;
+use dc_sys::files::{read_at_most, read_open_input};
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The file `owner` of the mesh in a case's directory, in its `constant` or in `polyMesh`.
@@ -61,6 +61,11 @@ fn read_labels(directory: &Path, name: &str) -> Result<Vec<u32>, DomainError> {
     Ok(labels.into_iter().take_while(|label| *label >= 0.0).map(|label| label as u32).collect())
 }
 
+/// The lists of a mesh shrink by far less than this. What grows more is no mesh, and would only fill the memory.
+const COMPRESSION_RATIO_MAX: u64 = 100;
+/// So much is unpacked from a file of any length.
+const UNPACKED_BYTES_MIN: u64 = 64 << 20;
+
 struct FoamFile {
     path: PathBuf,
     bytes: Vec<u8>,
@@ -72,13 +77,20 @@ struct FoamFile {
 
 impl FoamFile {
     fn read(directory: &Path, name: &str) -> Result<Self, DomainError> {
-        let (path, mut bytes) =
-            (find_file(directory, name).unwrap_or_else(|| directory.join(name)), Vec::new());
-        let read = File::open(&path).and_then(|mut file| match path.extension() {
-            Some(_) => flate2::read::GzDecoder::new(file).read_to_end(&mut bytes),
-            None => file.read_to_end(&mut bytes),
+        let path = find_file(directory, name).unwrap_or_else(|| directory.join(name));
+        let read = File::open(&path).and_then(|file| {
+            let stored_bytes = file.metadata()?.len();
+            match path.extension() {
+                Some(_) => {
+                    let bytes_max =
+                        stored_bytes.saturating_mul(COMPRESSION_RATIO_MAX).max(UNPACKED_BYTES_MIN);
+                    read_at_most(flate2::read::GzDecoder::new(file), bytes_max)
+                }
+                None => read_open_input(&file, stored_bytes),
+            }
         });
-        read.map_err(|error| DomainError::Unreadable(format!("cannot read {}: {error}", escaped(&path))))?;
+        let bytes = read
+            .map_err(|error| DomainError::Unreadable(format!("cannot read {}: {error}", escaped(&path))))?;
         let mut file = Self { path, bytes, at: 0, header: String::new() };
         let words = std::iter::from_fn(|| file.word().filter(|word| *word != "}").map(str::to_owned));
         file.header = words.collect::<Vec<_>>().join(" ");

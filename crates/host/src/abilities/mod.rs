@@ -58,7 +58,6 @@ impl HostCapabilities {
                 memory: limits(MEMORY_CONTROLLER),
                 pids: limits(PIDS_CONTROLLER),
                 cpuset: limits(CPUSET_CONTROLLER),
-                scripts: limits(MEMORY_CONTROLLER),
             },
         }
     }

@@ -26,7 +26,7 @@ pub fn controllers_for_limits(wanted: EnforcedLimits) -> Vec<&'static str> {
         .cores
         .then_some(CPUSET_CONTROLLER)
         .into_iter()
-        .chain((wanted.memory || wanted.scripts).then_some(MEMORY_CONTROLLER))
+        .chain(wanted.memory.then_some(MEMORY_CONTROLLER))
         .collect()
 }
 
@@ -37,7 +37,6 @@ pub fn enforceable_limits(parents: &[CgroupParent], wanted: EnforcedLimits) -> E
     EnforcedLimits {
         cores: wanted.cores && has(CPUSET_CONTROLLER),
         memory: wanted.memory && has(MEMORY_CONTROLLER),
-        scripts: wanted.scripts && has(MEMORY_CONTROLLER),
     }
 }
 

@@ -111,7 +111,7 @@ fn sample_client_replies() -> Vec<ToClient> {
         silent_ms: 8,
         load_centi: 9,
         speed_permille: 10,
-        enforced: Some(EnforcedLimits { cores: true, memory: false, scripts: false }),
+        enforced: Some(EnforcedLimits { cores: true, memory: false }),
         resources: counts("gpu:2"),
         resources_used: counts("gpu:1"),
     };

@@ -131,13 +131,13 @@ fn is_valid_topology(Topology { cores, numa, .. }: &Topology) -> bool {
 }
 
 layout!(WireFormat: CgroupLimitSupport, 1,
-|&CgroupLimitSupport { memory, pids, cpuset, scripts }, w| {
-    w.u8(u8::from(memory) | u8::from(pids) << 1 | u8::from(cpuset) << 2 | u8::from(scripts) << 3);
+|&CgroupLimitSupport { memory, pids, cpuset }, w| {
+    w.u8(u8::from(memory) | u8::from(pids) << 1 | u8::from(cpuset) << 2);
 },
 |r| {
     let bits = Some(r.u8()?).filter(|bits| *bits < 16).ok_or(DecodeError::Unknown("limit mode"))?;
-    let [memory, pids, cpuset, scripts] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
-    Ok(CgroupLimitSupport { memory, pids, cpuset, scripts })
+    let [memory, pids, cpuset] = [1, 2, 4].map(|bit| bits & bit != 0);
+    Ok(CgroupLimitSupport { memory, pids, cpuset })
 });
 
 // From a command to dcsched.

@@ -78,8 +78,6 @@ pub struct CgroupLimitSupport {
     pub memory: bool,
     pub pids: bool,
     pub cpuset: bool,
-    /// The memory of batch scripts.
-    pub scripts: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

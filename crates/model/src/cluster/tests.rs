@@ -86,7 +86,7 @@ fn sample_from_node_messages() -> Vec<FromNode> {
         speed_permille: 900,
         memory_max_bytes: 1 << 30,
         kill: KillMode::Cgroup2,
-        limits: CgroupLimitSupport { memory: true, pids: false, cpuset: true, scripts: false },
+        limits: CgroupLimitSupport { memory: true, pids: false, cpuset: true },
         load_centi: 12,
         version: "0.1.0".into(),
         keys_digest: [6; 32],

@@ -25,6 +25,14 @@ impl ByteFormat for WireFormat {}
 const STARTER_HELLO_KIND: u8 = StarterHello::KIND;
 const STARTER_STATE_KIND: u8 = StarterState::KIND;
 
+// The protocol has a third flag, for the memory of scripts.
+crate::layout!(WireFormat: EnforcedLimits, 3,
+|&EnforcedLimits { cores, memory }, w| [cores, memory, memory].into_iter().for_each(|flag| w.u8(flag.into())),
+|r| {
+    let [cores, memory, _] = [r.u8()?, r.u8()?, r.u8()?].map(|flag| flag != 0);
+    Ok(EnforcedLimits { cores, memory })
+});
+
 layouts! { WireFormat;
     enum ToStarter: u8, "message" {
         STARTER_HELLO_KIND => Hello(hello: VersionPrefixedLayout),
@@ -75,7 +83,6 @@ layouts! { WireFormat;
     }
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }
-    struct EnforcedLimits { cores, memory, scripts }
     struct HostGpu { id, device_number }
     struct AttemptLaunch { subtask, attempt, rank, cpus, cores, numa, resources, cells, block, args, resume_before, predecessor }
     struct LaunchResources { allowed_cpus, mem_bytes, time_limit_s, devices }

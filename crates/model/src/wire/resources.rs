@@ -18,10 +18,7 @@ pub struct LaunchResources {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EnforcedLimits {
     pub cores: bool,
-    /// Whether the `--mem` of every job is enforced.
     pub memory: bool,
-    /// Whether the `--mem` of batch scripts is enforced, for them and their steps.
-    pub scripts: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -124,20 +121,19 @@ impl StarterHost {
 }
 
 impl EnforcedLimits {
-    pub const ALL: Self = Self { cores: true, memory: true, scripts: true };
-    pub const BATCH: Self = Self { memory: false, ..Self::ALL };
+    pub const ALL: Self = Self { cores: true, memory: true };
     /// The keywords of the setting that chooses which limits are enforced.
     pub const KEYWORDS: [(&str, Self); 5] = [
         ("all", Self::ALL),
-        ("batch", Self::BATCH),
-        ("cores", Self { scripts: false, ..Self::BATCH }),
-        ("memory", Self { cores: false, ..Self::ALL }),
-        ("none", Self { cores: false, memory: false, scripts: false }),
+        // `dcsched import` has written this word into the dc.toml of sites.
+        ("batch", Self::ALL),
+        ("cores", Self { cores: true, memory: false }),
+        ("memory", Self { cores: false, memory: true }),
+        ("none", Self { cores: false, memory: false }),
     ];
 
     #[must_use]
     pub fn keyword(self) -> &'static str {
-        // The one combination without a setting: "batch" on a host that cannot enforce cores.
-        Self::KEYWORDS.iter().find(|(_, it)| *it == self).map_or("batch-memory", |(word, _)| word)
+        Self::KEYWORDS.iter().find(|(_, it)| *it == self).map_or("none", |(word, _)| word)
     }
 }

@@ -76,10 +76,9 @@ impl JobCgroups {
         control: &mut ControlSocket,
     ) {
         let host = &hello.host;
-        let requested = EnforcedLimits { scripts: host.step_bytes > 0, ..host.enforced };
+        let requested = host.enforced;
         let task_processes = task_processes_max(hello);
-        let restricts_gpus = !host.gpus.is_empty() && host.enforced.scripts;
-        if requested == EnforcedLimits::default() && !restricts_gpus && task_processes == 0 {
+        if requested == EnforcedLimits::default() && task_processes == 0 {
             return;
         }
         let mut controllers = parents::controllers_for_limits(requested);
@@ -102,7 +101,7 @@ impl JobCgroups {
         if enforceable.cores != requested.cores {
             report_unlimited("cores");
         }
-        if enforceable.memory != requested.memory || enforceable.scripts != requested.scripts {
+        if enforceable.memory != requested.memory {
             report_unlimited("memory");
         }
         if host.is_script && !host.gpus.is_empty() {
@@ -110,7 +109,8 @@ impl JobCgroups {
         }
         let mut groups = RankCgroupPool::new(homes, hello.job, job_dir);
         let shared = host.script_memory.zip(job_dir).map(|(memory, dir)| ScriptCgroup::new(memory, dir));
-        if enforceable.scripts
+        if enforceable.memory
+            && host.step_bytes > 0
             && let Err(error) = groups.set_joint_memory_limit(host.step_bytes, shared.as_ref())
         {
             control

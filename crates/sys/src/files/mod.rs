@@ -15,8 +15,10 @@ mod atomic_file;
 mod dir;
 mod disk;
 mod error;
+mod input;
 mod lease;
 mod locked;
+mod private_stream;
 mod read_file;
 pub mod shared;
 mod space;
@@ -28,8 +30,12 @@ pub use dc_model::syntax::escape::{EscapedText, escaped};
 pub use dir::{DirEntryKind, OpenDir, OpenDirEntry};
 pub use disk::{DiskIo, RealDisk};
 pub use error::{FileError, FileErrorCause, FileOp};
+pub use input::{
+    INPUT_BYTES_MAX, read_at_most, read_input, read_input_text, read_open_input, refuse_endless_device,
+};
 pub use lease::{OpenError, open_after_lease};
 pub use locked::LockedFile;
+pub use private_stream::is_private_stream;
 pub use read_file::ReadOnlyFile;
 pub use space::{BackgroundSampler, disk_used_percent};
 

@@ -137,7 +137,7 @@ impl LoginGroups {
 /// The limits that the node enforces for the job's own processes.
 fn login_limits(job: &JobOnNode, host: &StarterHost, jobs_dir: &Path) -> LoginLimits {
     let enforced = host.enforced;
-    let script = job.script_memory.filter(|it| it.bytes > 0 && (enforced.scripts || enforced.memory));
+    let script = job.script_memory.filter(|it| it.bytes > 0 && enforced.memory);
     let files = host.gpu_file_access(&job.gpus).into_iter().filter(|_| enforced != EnforcedLimits::default());
     LoginLimits {
         cpus: if enforced.cores { job.cpus.to_string() } else { String::new() },

@@ -17,6 +17,24 @@ pub(crate) struct ParsedCronEntry {
     pub vars: Vec<(OsString, OsString)>,
 }
 
+/// The file name of a command's program, which all users see. If the command is not plain enough to be sure of that
+/// word, it could be part of a variable's value.
+fn default_job_name(command: &str) -> &str {
+    let is_plain = |text: &str, signs: &str| text.chars().all(|c| c.is_alphanumeric() || signs.contains(c));
+    for word in command.split_whitespace() {
+        if word.contains('=') && is_plain(word, "=._+-/~:,@%") {
+            continue;
+        }
+        let program = word.trim_end_matches(';');
+        let name = program.rsplit('/').next().unwrap_or(program);
+        if is_plain(program, "._+-/~${}") && is_plain(name, "._+-") && !name.is_empty() {
+            return name;
+        }
+        break;
+    }
+    "cron"
+}
+
 #[derive(Default)]
 struct CronTableParser {
     vars: BTreeMap<OsString, OsString>,
@@ -140,7 +158,7 @@ impl CronTableParser {
         let mut options = options::parse(&std::mem::take(&mut self.options))?;
         let directory = Path::new(&*var("HOME")).join(options.chdir.unwrap_or_default());
         options.chdir = Some(directory.display().to_string());
-        options.job_name.get_or_insert_with(|| program.rsplit('/').next().unwrap_or(program).to_owned());
+        options.job_name.get_or_insert_with(|| default_job_name(&command).to_owned());
         let script = format!("#!{}\n{command}\n", var("SHELL")).into_bytes();
         let entry = CronEntry {
             line: number,
@@ -165,6 +183,18 @@ impl CronTableParser {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_entry_is_never_named_after_a_value() {
+        for command in ["./fetch key", "A=key B=a/key ~/bin/fetch", "${HOME}/fetch; b"] {
+            assert_eq!(default_job_name(command), "fetch", "{command}");
+        }
+        for command in
+            ["A='x key y' b", "A=$(cat key x) b", "A=x\\ key b", ">dir/key b", "A=key", "A=key;b key"]
+        {
+            assert_eq!(default_job_name(command), "cron", "{command}");
+        }
+    }
 
     #[test]
     fn options_apply_to_one_entry_and_variables_to_all_below() {

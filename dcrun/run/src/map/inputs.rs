@@ -72,6 +72,7 @@ impl MapInput {
         if pipe.is_terminal() {
             return Err(io::Error::other("it is a terminal: pipe the input, or name files"));
         }
+        dc_sys::files::refuse_endless_device(&pipe)?;
         let in_temporary =
             |error: io::Error| io::Error::other(format!("{error}, while it is copied into TMPDIR"));
         let mut file = unnamed_file().map_err(in_temporary)?;

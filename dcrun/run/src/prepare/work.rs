@@ -16,9 +16,10 @@ use dc_job::partition::{DomainBlock, DomainSplitter, split_into_tiles, tile_coun
 use dc_lists::{SubtaskList, SubtaskListError, SubtaskListOptions};
 use dc_model::job::{FileIdentity, JobOptions, JobSubtasks};
 use dc_model::{CpuBind, Subtask, Topology};
-use dc_sys::files::escaped;
+use dc_sys::files::{INPUT_BYTES_MAX, escaped, read_input, read_open_input};
 use std::ffi::OsStr;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -441,18 +442,15 @@ pub(super) fn have_halo(subtasks: &JobSubtasks) -> bool {
 
 /// Reads a subtask list from standard input. Fails if that is a terminal.
 fn read_list_from_stdin() -> Result<Vec<u8>, JobSetupError> {
-    let mut stdin = std::io::stdin().lock();
+    let stdin = std::io::stdin();
     if stdin.is_terminal() {
         return Err(JobSetupError::ListFromTerminal);
     }
-    let mut bytes = Vec::new();
-    stdin
-        .read_to_end(&mut bytes)
-        .map_err(|source| JobSetupError::Read { path: "standard input".into(), source })?;
-    Ok(bytes)
+    let read = stdin.as_fd().try_clone_to_owned().and_then(|fd| read_open_input(&fd.into(), INPUT_BYTES_MAX));
+    read.map_err(|source| JobSetupError::Read { path: "standard input".into(), source })
 }
 
 /// Reads the whole of a file that the user has named.
 pub(crate) fn read_user_file(path: &Path) -> Result<Vec<u8>, JobSetupError> {
-    std::fs::read(path).map_err(|source| JobSetupError::Read { path: path.to_owned(), source })
+    read_input(path).map_err(|source| JobSetupError::Read { path: path.to_owned(), source })
 }

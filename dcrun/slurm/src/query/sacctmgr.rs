@@ -188,7 +188,7 @@ impl SacctmgrCli {
         let file = file.ok_or_else(|| CliError::message("load needs a file: give file=FILE"))?;
         let unreadable =
             |why: &dyn std::fmt::Display| CliError::message(format!("cannot read {}: {why}", escaped(file)));
-        let bytes = std::fs::read(file).map_err(|why| unreadable(&why))?;
+        let bytes = dc_sys::files::read_input(file).map_err(|why| unreadable(&why))?;
         let mut text =
             FileText::decode(&bytes).exact().map_err(|why| unreadable(&why))?.replace("\r\n", "\n");
         if text.trim().is_empty() {

@@ -180,7 +180,7 @@ fn show_hosts(entity: &str, given: Option<String>, printer: &mut CommandPrinter<
     let own = || ["SLURM_JOB_NODELIST", "SLURM_NODELIST"].iter().find_map(|name| std::env::var(name).ok());
     let mut list = given.or_else(|| own().filter(|_| entity == "hostnames")).unwrap_or_default();
     if entity != "hostnames" && list.starts_with('/') {
-        list = std::fs::read_to_string(&list)
+        list = dc_sys::files::read_input_text(&list)
             .map_err(|why| CliError::message(format!("{}: {why}", escaped(&list))))?;
     }
     let lists: Vec<String> =

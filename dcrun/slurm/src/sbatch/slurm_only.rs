@@ -143,7 +143,7 @@ pub(crate) fn check_slurm_only_options(
     let lists = [&mut options.nodelist, &mut options.exclude];
     for (list, file) in lists.into_iter().zip([nodefile.as_ref(), None]) {
         if let Some(file) = file.or(list.as_ref().filter(|given| given.contains('/'))) {
-            let text = std::fs::read_to_string(file)
+            let text = dc_sys::files::read_input_text(file)
                 .map_err(|why| slurm_error(format!("{}: {why}", escaped(file))))?;
             let names = text.lines().flat_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
             let repeated = names.flat_map(|word| word.split(',')).flat_map(|word| {

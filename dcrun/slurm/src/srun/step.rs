@@ -115,7 +115,7 @@ pub(crate) fn build_step_job(
         .collect::<std::path::PathBuf>();
     let mut argv = cli.command.clone();
     if cli.multi_prog {
-        let text = std::fs::read_to_string(&argv[0]).map_err(|why| why.to_string());
+        let text = dc_sys::files::read_input_text(&argv[0]).map_err(|why| why.to_string());
         let script = text.and_then(|text| multi_prog::build_multi_prog_script(&text, plan.tasks));
         let script = script.map_err(|why| slurm_error(format!("{}: {why}", escaped(&argv[0]))))?;
         argv.splice(..1, ["/bin/sh", "-c", &script, "srun"].map(OsString::from));

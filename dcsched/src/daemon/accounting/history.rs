@@ -3,13 +3,13 @@
 
 use super::entries::{EntryBuilder, pays_for_idle_cores};
 use crate::daemon::clock;
-use crate::daemon::net::authorization::Permission;
 use crate::daemon::requests::caller::Caller;
 use dc_model::JobId;
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::history::{JobHistory, JobHistoryRecords};
+use dc_model::cluster::query::privacy::{Audience, Listed};
 use dc_model::job::Array;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::{CurrentUsage, Usage};
@@ -91,7 +91,7 @@ impl EntryBuilder<'_> {
         let view = self.core.jobs().get(job)?;
         let histories = &self.aux_state.histories;
         let mut history = StoredHistory {
-            cause: self.job_cache.failure_reason(self.core, job),
+            cause: self.job_cache.failure_reason(self.core, job, Audience::Owner),
             request: request_for_history(view.resource_request()),
             ..StoredHistory::default()
         };
@@ -188,7 +188,7 @@ impl HistoryQuery {
             None => own.clone(),
         };
         let whole = whole.or_else(|| of_core.map(abridged));
-        let mut cause = match (&own, &whole) {
+        let cause = match (&own, &whole) {
             (Some(own), _) => own.cause.clone(),
             (None, Some(whole)) if of.task.is_none() => whole.cause.clone(),
             _ => String::new(),
@@ -213,18 +213,7 @@ impl HistoryQuery {
                 }));
             }
         }
-        if !caller.may(Permission::Attach, u32::try_from(entry.uid).ok()) {
-            records = None;
-            if cause.contains('/') {
-                cause.clear();
-            }
-            if let Some(request) = &mut request {
-                request.resume_state.clear();
-                if let Some(annotations) = &mut request.annotations {
-                    annotations.command.clear();
-                }
-            }
-        }
-        Ok(Some(Box::new(JobHistory { entry, cause, usage, series, request, records })))
+        let audience = caller.audience(entry.uid);
+        Ok(Some(Box::new(JobHistory { entry, cause, usage, series, request, records }.shown_to(audience))))
     }
 }

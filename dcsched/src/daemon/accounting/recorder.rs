@@ -12,6 +12,7 @@ use crate::daemon::{DaemonError, clock};
 use dc_job::job::JobPhase;
 use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::cluster::query::privacy::Audience;
 use dc_model::cluster::{BilledResources, ClusterRecord};
 use dc_model::wire::AttemptUsage;
 use dc_model::{JobEndState, Outcome, Record, SubtaskId, Tick, exit};
@@ -181,7 +182,8 @@ impl DecisionRecorder<'_> {
             }
             _ => entries.extend(self.entries().split_off_last_run(&mut entry)),
         }
-        self.close_history(&entry, cause_of_failure(self.core, view, status))?;
+        let cause = cause_of_failure(self.core, view, status);
+        self.close_history(&entry, cause.shown_to(Audience::Owner).to_owned())?;
         entries.push(entry);
         self.append(AccountingRecord::Closing(entries))
     }

@@ -6,12 +6,14 @@ use super::entries::EntryBuilder;
 use super::history::HistoryQuery;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::{Connections, WaitingClient};
+use crate::daemon::requests::caller::Caller;
 use crate::daemon::{DaemonError, clock};
 use dc_cli::zone::local_zone;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, JOBS_PER_PAGE,
 };
+use dc_model::cluster::query::privacy::Listed;
 use dc_sys::mailbox::Mailbox;
 use dcsched_accounting::database::{self, AccountingReader};
 use dcsched_accounting::history::table::HistoryBatch;
@@ -31,7 +33,7 @@ const ENTRIES_PER_WRITE_MAX: usize = 50_000;
 enum AccountingTask {
     Write(UnwrittenJobs),
     AnswerHistory(Box<HistoryQuery>),
-    Answer { client: WaitingClient, query: Box<AccountingQuery>, recent: Vec<Arc<AccountingEntry>> },
+    Answer { caller: Caller, query: Box<AccountingQuery>, recent: Vec<Arc<AccountingEntry>> },
 }
 
 enum AccountingResult {
@@ -134,9 +136,10 @@ fn run_accounting_task(path: &Path, work: AccountingTask) -> AccountingResult {
             };
             AccountingResult::Answered(client, answers)
         }
-        AccountingTask::Answer { client, query, recent } => {
+        AccountingTask::Answer { caller, query, recent } => {
+            let client = caller.client();
             let reader = AccountingReader::open(path, with_user_names(&recent));
-            let answers = reader.and_then(|reader| answer_accounting_query(&reader, client.request, &query));
+            let answers = reader.and_then(|reader| answer_accounting_query(&reader, caller, &query));
             AccountingResult::Answered(client, answers.map_err(|error| format_db_error("read", path, &error)))
         }
     }
@@ -144,11 +147,17 @@ fn run_accounting_task(path: &Path, work: AccountingTask) -> AccountingResult {
 
 fn answer_accounting_query(
     view: &AccountingReader,
-    request: u64,
+    caller: Caller,
     query: &AccountingQuery,
 ) -> Result<Vec<ToClient>, database::AccountingDbError> {
+    let request = caller.request;
     if query.group_by.is_empty() {
-        return Ok(vec![ToClient::AccountingEntries { request, entries: view.query_jobs(query)? }]);
+        let mut entries = Vec::new();
+        for entry in view.query_jobs(query)? {
+            let audience = caller.audience(entry.uid);
+            entries.push(entry.shown_to(audience));
+        }
+        return Ok(vec![ToClient::AccountingEntries { request, entries }]);
     }
     let sums = view.query_sums(query, clock::unix_ms(), local_zone())?;
     Ok(sums
@@ -216,14 +225,14 @@ impl Accounting {
         &self,
         connections: &mut Connections,
         entries: &EntryBuilder<'_>,
-        client: WaitingClient,
+        caller: Caller,
         query: Box<AccountingQuery>,
     ) -> Result<(), String> {
         if query.has_oversized_filter() {
             return Err(format!("an option has more than {FILTER_VALUES_MAX} values: ask in parts"));
         }
         let recent = entries.recent_entries(&query);
-        self.worker.ask(connections, client, AccountingTask::Answer { client, query, recent });
+        self.worker.ask(connections, caller.client(), AccountingTask::Answer { caller, query, recent });
         Ok(())
     }
 

@@ -60,7 +60,7 @@ impl Daemon {
         let listed = self.job_listing().listed_jobs(ids, with_ended);
         // An empty list takes one message too.
         for first in (0..listed.len().max(1)).step_by(ROWS_PER_MESSAGE_MAX) {
-            let page = self.job_listing().job_page(caller.request, &listed, first);
+            let page = self.job_listing().job_page(caller, &listed, first);
             self.connections.send_to_client(caller.connection, &page);
         }
         Ok(Reply::None)
@@ -124,7 +124,7 @@ impl Daemon {
             }
             SchedulerQuery::JobRequests(mut ids) => {
                 ids.truncate(SchedulerQuery::LABEL_JOBS_MAX);
-                ToClient::JobRequests { request, jobs: self.job_listing().job_requests(&ids) }
+                ToClient::JobRequests { request, jobs: self.job_listing().job_requests(caller, &ids) }
             }
             SchedulerQuery::Priorities(ids) => {
                 let jobs = ids
@@ -202,15 +202,17 @@ impl Daemon {
         self.step_core(ClusterEvent::Deadline)?;
         caller.require(Permission::List, None)?;
         let job = match what.parse::<u64>() {
-            Ok(id) => self.core.jobs().get(JobId(id)).map(|view| view.id),
+            Ok(id) => Some(JobId(id)),
             Err(_) => JobUuid::parse(what).and_then(|uuid| self.core.jobs().job_by_uuid(uuid)),
         };
-        let text = if let Some(job) = job {
-            let mut failure = self.job_cache.failure_reason(&self.core, job);
+        let text = if let Some(view) = job.and_then(|id| self.core.jobs().get(id)) {
+            let job = view.id;
+            let audience = caller.audience(view.uid());
+            let mut failure = self.job_cache.failure_reason(&self.core, job, audience);
             if !failure.is_empty() {
                 failure.push('\n');
             }
-            self.core.status().explain_job(job)
+            self.core.status().shown_to(audience).explain_job(job)
                 + &failure
                 + &self.providers.explain_node_demand(&self.core, job)
         } else if let Some(node) = self.core.nodes().node_by_name(what) {

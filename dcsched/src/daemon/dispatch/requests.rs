@@ -198,7 +198,7 @@ impl Daemon {
                 caller.require(Permission::List, None)?;
                 let entries =
                     self.accounting.entry_builder(&self.core, &self.job_cache, self.journal.aux_state());
-                self.accounting.start_query(&mut self.connections, &entries, caller.client(), query)?;
+                self.accounting.start_query(&mut self.connections, &entries, caller, query)?;
                 Reply::None
             }
             FromClient::ListNodes { request } => {
@@ -214,9 +214,9 @@ impl Daemon {
                 })
             }
             FromClient::ListJobs { ids, ended, .. } => self.list_jobs(caller, job_ids(ids), ended)?,
-            FromClient::ListSubtasks { request, job, from, count_max } => {
+            FromClient::ListSubtasks { job, from, count_max, .. } => {
                 let view = caller.authorized_job(&self.core, job, Permission::List)?;
-                Reply::Now(self.job_listing().subtask_page(request, &view, from, count_max))
+                Reply::Now(self.job_listing().subtask_page(caller, &view, from, count_max))
             }
             FromClient::Query { query, .. } => self.on_scheduler_query(caller, query)?,
             FromClient::Explain { what, .. } => self.on_explain(caller, &what)?,

@@ -26,11 +26,9 @@ fn script_memory_limit(core: &Cluster, view: &JobView<'_>, node: NodeId) -> Scri
     let script = match request.allocation.and_then(|id| core.jobs().get(id)) {
         Some(script) if script.is_script() && script.job().is_some() => script,
         _ if view.is_script() => return ScriptMemoryLimit::Own,
-        None if request.allocation.is_none() && core.allocations().queue_has_memory_rules(view.id) => {
-            // Ranks with a request are placed within the maximum, and keep their memory if it is lowered.
-            let has_request = request.scheduling.mem_bytes > 0;
-            let joint_bytes =
-                if has_request { 0 } else { core.allocations().queue_memory_max_per_node(view.id) };
+        // Ranks with a request are placed within the maximum, and keep their memory if it is lowered.
+        None if request.allocation.is_none() && request.scheduling.mem_bytes == 0 => {
+            let joint_bytes = core.allocations().queue_memory_max_per_node(view.id);
             return ScriptMemoryLimit::OfQueue { joint_bytes };
         }
         _ => return ScriptMemoryLimit::None,

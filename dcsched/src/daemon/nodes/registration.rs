@@ -177,11 +177,7 @@ impl NodeLinks {
         let state_dir_id = register.incarnation.state_dir_id;
         let limits = register.limits;
         let facts = NodeRuntimeInfo {
-            enforced: Some(EnforcedLimits {
-                cores: limits.cpuset,
-                memory: limits.memory,
-                scripts: limits.scripts,
-            }),
+            enforced: Some(EnforcedLimits { cores: limits.cpuset, memory: limits.memory }),
             address: register.address,
             fingerprint: connections.key_fingerprint(connection),
             load_centi: register.load_centi,

@@ -4,7 +4,6 @@ use super::listing::JobListing;
 use super::rows;
 use super::site::queue_and_account_labels;
 use crate::daemon::clock;
-use crate::daemon::net::authorization::Permission;
 use crate::daemon::nodes::{node_name, node_names_of_task};
 use crate::daemon::requests::caller::Caller;
 use crate::daemon::text::truncate_text;
@@ -16,6 +15,7 @@ use dc_model::cluster::query::detail::{
     ResourceTotals, SUSPENDED_CAUSE,
 };
 use dc_model::cluster::query::job_request::JobRequest;
+use dc_model::cluster::query::privacy::{Audience, Listed};
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::{Array, JobRecord};
 use dc_model::{GresCounts, SubtaskId, Tick};
@@ -173,14 +173,15 @@ impl JobListing<'_> {
                 next = view.id.0;
                 break;
             }
-            let may_see_files = caller.may(Permission::Attach, Some(view.uid()))
-                || matches!(own_node, Some(node) if self.core.nodes().occupies_node(view.id, node));
-            let mut job = self.job_detail(&view, selection.include_files && may_see_files, now);
+            let audience = match own_node {
+                // A hook reads the details of its node's jobs.
+                Some(node) if self.core.nodes().occupies_node(view.id, node) => Audience::Owner,
+                _ => caller.audience(view.uid()),
+            };
+            let mut job = self.job_detail(&view, selection.include_files && audience == Audience::Owner, now);
             job.priority = self.core.queues().job_priority(view.id);
-            if !may_see_files && let Some(annotations) = &mut job.resource_request.annotations {
-                annotations.command.clear();
-            }
             self.show_epilogs(&view, &mut job.runs);
+            let mut job = job.shown_to(audience);
             if version < dc_model::VERSION_8 {
                 job.resource_request.downgrade_to_version_7();
             } else {
@@ -205,12 +206,12 @@ impl JobListing<'_> {
         ToClient::Details { request, jobs, next, held, numbers, limits_ms, held_nodes }
     }
 
-    pub fn job_requests(&self, ids: &[u64]) -> Vec<Option<JobRequest>> {
+    pub fn job_requests(&self, caller: Caller, ids: &[u64]) -> Vec<Option<JobRequest>> {
         let now = clock::now();
-        ids.iter().map(|id| self.job_request(JobId(*id), now)).collect()
+        ids.iter().map(|id| self.job_request(caller, JobId(*id), now)).collect()
     }
 
-    fn job_request(&self, id: JobId, now: Tick) -> Option<JobRequest> {
+    fn job_request(&self, caller: Caller, id: JobId, now: Tick) -> Option<JobRequest> {
         let view = self.core.jobs().get(id)?;
         let detail = self.job_detail(&view, false, now);
         let mut request = JobRequest::from_detail(&detail);
@@ -218,7 +219,7 @@ impl JobListing<'_> {
             request.started_ms = view.first_launch().map(clock::unix_ms_at_tick);
             request.ended_ms = view.ended_at().map(clock::unix_ms_at_tick);
         }
-        Some(request)
+        Some(request.shown_to(caller.audience(view.uid())))
     }
 
     /// Leaves out the priority, which takes long to compute.

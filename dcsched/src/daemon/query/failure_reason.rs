@@ -2,9 +2,10 @@
 
 use crate::daemon::nodes::node_name;
 use dc_job::job::SubtaskPhase;
+use dc_model::cluster::query::privacy::Reason;
 use dc_model::{LaunchStage, NodeId, Outcome, SubtaskId, exit};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{Cluster, JobView};
+use dcsched_core::cluster::{Cluster, JobView, UNMET_DEPENDENCY_PREFIX};
 use std::io::Error;
 
 /// How an array's task has failed.
@@ -14,12 +15,17 @@ pub(crate) fn task_failure(outcome: Outcome) -> String {
 
 /// Returns why a job has ended with this status; empty for a success or a stop without a failure. The end need not be
 /// on disk.
-pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> String {
-    if status == exit::OK || !view.end_reason().is_empty() {
-        return view.end_reason().to_owned();
+pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Reason {
+    let recorded = view.end_reason().to_owned();
+    if status == exit::OK || recorded.starts_with(UNMET_DEPENDENCY_PREFIX) {
+        return Reason::public(recorded);
     }
-    match first_failure(core, view, status) {
-        Some(line) => line,
+    if !recorded.is_empty() {
+        // It may quote a node, which names files.
+        return Reason::private(recorded);
+    }
+    Reason::public(match first_failure(core, view, status) {
+        Some(reason) => return reason,
         None if has_failed_to_merge_on_node(view, status) => format!(
             "its merge has failed: dc-{0}.merge or the job merge-{0} has the cause, and dcrun {1} {0} merges again",
             view.id,
@@ -34,7 +40,7 @@ pub(crate) fn cause_of_failure(core: &Cluster, view: &JobView<'_>, status: u8) -
             "its dcrun has stopped it after an error, and has printed the cause".to_owned()
         }
         None => String::new(),
-    }
+    })
 }
 
 fn has_failed_to_merge_on_node(view: &JobView<'_>, status: u8) -> bool {
@@ -44,7 +50,7 @@ fn has_failed_to_merge_on_node(view: &JobView<'_>, status: u8) -> bool {
 }
 
 /// Describes the first failed subtask that has the job's status, or else the first of all.
-fn first_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Option<String> {
+fn first_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Option<Reason> {
     let archived = view.archived().and_then(|archived| archived.decode().ok());
     let durable = archived.as_ref().or(view.job().map(|job| job.durable()))?;
     let failed = (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
@@ -54,23 +60,25 @@ fn first_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Option<Strin
     let outcome = entry.last_outcome.or_else(|| durable.gang.as_ref()?.last_outcome)?;
     let record = dc_spool::job::decode(&view.record()).ok()?;
     let how = match outcome {
-        Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => {
-            format!(
-                "cannot execute {}: {}",
-                escaped(record.program_of(SubtaskId(subtask))),
-                Error::from_raw_os_error(errno)
-            )
-        }
-        Outcome::NotLaunched { stage: LaunchStage::Directory, errno } => {
-            format!("cannot enter {}: {}", escaped(&record.cwd), Error::from_raw_os_error(errno))
-        }
+        Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => Reason::private(format!(
+            "cannot execute {}: {}",
+            escaped(record.program_of(SubtaskId(subtask))),
+            Error::from_raw_os_error(errno)
+        )),
+        Outcome::NotLaunched { stage: LaunchStage::Directory, errno } => Reason::private(format!(
+            "cannot enter {}: {}",
+            escaped(&record.cwd),
+            Error::from_raw_os_error(errno)
+        )),
         // Only a batch script has --no-requeue from its user.
-        Outcome::NODE_FAILED if !view.resource_request().detached => "the node failed".to_owned(),
-        Outcome::Signalled(_) => format!("killed by {outcome}"),
-        Outcome::Exited(exit::NOT_FOUND) if view.is_script() || record.options.array.is_some() => {
-            format!("{outcome}, as for a command that is not found")
+        Outcome::NODE_FAILED if !view.resource_request().detached => {
+            Reason::public("the node failed".to_owned())
         }
-        outcome => outcome.to_string(),
+        Outcome::Signalled(_) => Reason::public(format!("killed by {outcome}")),
+        Outcome::Exited(exit::NOT_FOUND) if view.is_script() || record.options.array.is_some() => {
+            Reason::public(format!("{outcome}, as for a command that is not found"))
+        }
+        outcome => Reason::public(outcome.to_string()),
     };
     let others = match failed.count() - 1 {
         0 => String::new(),
@@ -78,12 +86,14 @@ fn first_failure(core: &Cluster, view: &JobView<'_>, status: u8) -> Option<Strin
         others => format!("; {others} more have failed"),
     };
     if let Some(index) = record.options.array.and_then(|array| array.index(SubtaskId(subtask))) {
-        let how = how.replace("--subtask-time", "-t");
         return Some(match entry.node {
-            0 => format!("task {index} was cancelled{others}"),
-            node => format!("task {index} on {}: {how}{others}", node_name(core, NodeId(node))),
+            0 => Reason::public(format!("task {index} was cancelled{others}")),
+            node => how.framed(|how| {
+                let how = how.replace("--subtask-time", "-t");
+                format!("task {index} on {}: {how}{others}", node_name(core, NodeId(node)))
+            }),
         });
     }
     let what = if view.is_script() { "the script".to_owned() } else { format!("subtask {subtask}") };
-    Some(format!("{what} on {}: {how}{others}", node_name(core, NodeId(entry.node))))
+    Some(how.framed(|how| format!("{what} on {}: {how}{others}", node_name(core, NodeId(entry.node)))))
 }

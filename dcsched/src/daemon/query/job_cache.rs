@@ -3,6 +3,7 @@
 
 use super::failure_reason::cause_of_failure;
 use dc_job::job::{DurableSubtaskState, SubtaskPhase};
+use dc_model::cluster::query::privacy::{Audience, Reason};
 use dc_model::job::RunInputs;
 use dc_model::job::{Array, JobRecord};
 use dc_model::{Record, SubtaskId};
@@ -75,7 +76,7 @@ pub struct JobCache {
     completions: RefCell<BTreeMap<JobId, JobCompletion>>,
     arrays: BTreeMap<JobId, Array>,
     /// Reasons of failed jobs, looked up on the first request.
-    failure_reasons: RefCell<BTreeMap<JobId, String>>,
+    failure_reasons: RefCell<BTreeMap<JobId, Reason>>,
     /// The nodes that have had a starter, for jobs whose starters since submission are all known.
     past_starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// Subtasks of all jobs that have not ended.
@@ -164,7 +165,7 @@ impl JobCache {
     }
 
     /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
-    pub fn failure_reason(&self, core: &Cluster, id: JobId) -> String {
+    pub fn failure_reason(&self, core: &Cluster, id: JobId, audience: Audience) -> String {
         let Some(view) = core.jobs().get(id) else { return String::new() };
         let Some(status) = view.status().filter(|status| *status != dc_model::exit::OK) else {
             return String::new();
@@ -173,7 +174,8 @@ impl JobCache {
             .borrow_mut()
             .entry(id)
             .or_insert_with(|| cause_of_failure(core, &view, status))
-            .clone()
+            .shown_to(audience)
+            .to_owned()
     }
 
     pub fn decoded_job(&self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {

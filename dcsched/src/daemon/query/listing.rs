@@ -3,10 +3,12 @@
 use super::job_cache::JobCache;
 use super::progress::RunningAttempts;
 use crate::daemon::nodes::NodeLinks;
+use crate::daemon::requests::caller::Caller;
 use dc_job::silence::SilenceJudge;
 use dc_model::SubtaskId;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::query::cores::{CoreOccupant, NodeCores};
+use dc_model::cluster::query::privacy::Listed;
 use dcsched_accounting::ledger::UsageLedger;
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 
@@ -57,17 +59,18 @@ impl JobListing<'_> {
     }
 
     /// Builds the message with the rows of the `listed` jobs from position `first` on.
-    pub fn job_page(&self, request: u64, listed: &[JobId], first: usize) -> ToClient {
+    pub fn job_page(&self, caller: Caller, listed: &[JobId], first: usize) -> ToClient {
+        let request = caller.request;
         let mut jobs = Vec::new();
         for (position, id) in listed.iter().enumerate().skip(first).take(ROWS_PER_MESSAGE_MAX) {
-            jobs.extend(self.job_row(*id, position < PENDING_REASON_LOOKUPS_MAX));
+            jobs.extend(self.job_row(caller, *id, position < PENDING_REASON_LOOKUPS_MAX));
         }
         let requested = jobs.iter().map(|job| job.requested).collect();
         ToClient::Jobs { request, jobs, last: first + ROWS_PER_MESSAGE_MAX >= listed.len(), requested }
     }
 
     /// Builds the message with a job's subtasks from the one that users know by the number `from`.
-    pub fn subtask_page(&self, request: u64, view: &JobView<'_>, from: u32, count_max: u32) -> ToClient {
+    pub fn subtask_page(&self, caller: Caller, view: &JobView<'_>, from: u32, count_max: u32) -> ToClient {
         let all = self.job_cache.subtask_count(view);
         let first = match self.job_cache.array(view.id) {
             Some(array) => array.count_below(from),
@@ -85,6 +88,7 @@ impl JobListing<'_> {
         for row in &mut subtasks {
             row.subtask = self.job_cache.user_subtask_number(view.id, row.subtask);
         }
-        ToClient::Subtasks { request, subtasks, last: end >= all }
+        let subtasks = subtasks.shown_to(caller.audience(view.uid()));
+        ToClient::Subtasks { request: caller.request, subtasks, last: end >= all }
     }
 }

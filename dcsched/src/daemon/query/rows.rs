@@ -4,9 +4,11 @@ use super::listing::JobListing;
 use crate::daemon::clock;
 use crate::daemon::nodes::node_name;
 use crate::daemon::nodes::silence::describe_silence;
+use crate::daemon::requests::caller::Caller;
 use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;
+use dc_model::cluster::query::privacy::Listed;
 use dc_model::cluster::{JobRow, JobState, SubtaskRow};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 
@@ -74,16 +76,19 @@ fn lacks_first_result(view: &JobView<'_>) -> bool {
 
 impl JobListing<'_> {
     /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
-    pub(super) fn job_row(&self, id: JobId, with_reason: bool) -> Option<JobRow> {
+    pub(super) fn job_row(&self, caller: Caller, id: JobId, with_reason: bool) -> Option<JobRow> {
         let view = self.core.jobs().get(id)?;
+        let audience = caller.audience(view.uid());
         let silence = describe_silence(self.silences, &view);
         let reason = match view.status() {
-            Some(_) => truncate_text(&self.job_cache.failure_reason(self.core, id)),
+            Some(_) => truncate_text(&self.job_cache.failure_reason(self.core, id, audience)),
             None if !silence.is_empty() => silence,
             None if with_reason && lacks_first_result(&view) => {
                 "the merge will fail: a subtask has left no result; see dc-merging(7)".to_owned()
             }
-            None if with_reason => truncate_text(&self.core.status().pending_reason_text(id)),
+            None if with_reason => {
+                truncate_text(&self.core.status().shown_to(audience).pending_reason_text(id))
+            }
             None => String::new(),
         };
         let job = view.job();
@@ -112,7 +117,7 @@ impl JobListing<'_> {
             cores = held.iter().sum();
             nodes = held.len() as u32;
         }
-        Some(JobRow {
+        let row = JobRow {
             id: id.0,
             uuid: view.uuid(),
             name: truncate_text(self.job_cache.name(view.id)),
@@ -133,7 +138,8 @@ impl JobListing<'_> {
             cells_done,
             ran_ms,
             left_ms,
-        })
+        };
+        Some(row.shown_to(audience))
     }
 
     /// The row of one subtask of a job that has not started.

@@ -6,6 +6,7 @@ use crate::daemon::net::connections::{ConnectionId, WaitingClient};
 use dc_model::JobId;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::privacy::Audience;
 use dcsched_core::cluster::{Cluster, ClusterEvent, JobView, Refusal};
 use tracing::info;
 
@@ -91,6 +92,11 @@ impl Caller {
     /// Whether the caller has a permission. `owner` owns the job concerned, if any.
     pub fn may(self, permission: Permission, owner: Option<u32>) -> bool {
         is_authorized(self.own_uid, self.principal, permission, owner)
+    }
+
+    /// As whom the caller sees a listed job of this owner.
+    pub fn audience(self, owner: impl TryInto<u32>) -> Audience {
+        if self.may(Permission::Attach, owner.try_into().ok()) { Audience::Owner } else { Audience::Everyone }
     }
 
     /// Authorizes the request. An error is the text of the refusal, which is logged.

@@ -312,8 +312,7 @@ pub enum ScriptMemoryLimit {
     None,
     /// The job is a script or an array.
     Own,
-    /// The job is one of dcrun, in a queue that gives out memory by rules. Its ranks on a node have a limit together,
-    /// unless that is 0.
+    /// The job is one of dcrun without `--mem`. Its ranks on a node have their queue's maximum together, unless that is 0.
     OfQueue {
         joint_bytes: u64,
     },
@@ -374,14 +373,8 @@ pub fn encode_starter_hello(
     }
     match memory {
         ScriptMemoryLimit::None => {}
-        ScriptMemoryLimit::OfQueue { joint_bytes } => {
-            hello.host.enforced.scripts = true;
-            hello.host.step_bytes = joint_bytes;
-        }
-        ScriptMemoryLimit::Own => {
-            hello.host.enforced.scripts = true;
-            hello.host.is_script = true;
-        }
+        ScriptMemoryLimit::OfQueue { joint_bytes } => hello.host.step_bytes = joint_bytes,
+        ScriptMemoryLimit::Own => hello.host.is_script = true,
         ScriptMemoryLimit::OfParent(shared, own) => {
             if version >= dc_model::VERSION_8 {
                 hello.host.outer_job = Some(shared.script);

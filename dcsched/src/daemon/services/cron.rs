@@ -11,6 +11,7 @@ use crate::daemon::text::sanitize_line;
 use crate::daemon::{DaemonError, clock};
 use dc_model::Tick;
 use dc_model::cluster::cron::{CRON_ENTRIES_MAX, CronEntry, CronRequest, CronTable, NextCronRun};
+use dc_model::cluster::query::privacy::Listed;
 use dc_model::cluster::{ResourceRequest, ToClient};
 use dc_model::job::RunInputs;
 use dcsched_core::cluster::{Cluster, JobId};
@@ -155,7 +156,7 @@ pub fn on_cron_request(
         }
         CronRequest::NextRuns { uids, count_max } => {
             let request = caller.request;
-            for runs in next_cron_runs(&journal.aux_state().cron, uids, count_max as usize)
+            for runs in next_cron_runs(&journal.aux_state().cron, caller, uids, count_max as usize)
                 .chunks(ROWS_PER_MESSAGE_MAX)
             {
                 connections
@@ -168,20 +169,28 @@ pub fn on_cron_request(
     Ok(Reply::WhenDurable(caller.text(text)))
 }
 
-fn next_cron_runs(crontabs: &CronTables, mut uids: Vec<u32>, count_max: usize) -> Vec<NextCronRun> {
+fn next_cron_runs(
+    crontabs: &CronTables,
+    caller: Caller,
+    mut uids: Vec<u32>,
+    count_max: usize,
+) -> Vec<NextCronRun> {
     uids.sort_unstable();
     let mut entries: Vec<_> =
         crontabs.entries().filter(|(uid, ..)| uids.is_empty() || uids.binary_search(uid).is_ok()).collect();
     entries.sort_by_key(|(.., progress)| progress.next_s.as_ref().ok().copied());
-    let rows = entries.into_iter().take(count_max).map(|(uid, entry, progress)| NextCronRun {
-        uid: uid.into(),
-        line: entry.line.into(),
-        next_s: progress.next_s.as_ref().copied().unwrap_or(0),
-        last_job: progress.history.job.0,
-        name: dc_spool::job::decode_name(&entry.record).unwrap_or_default(),
-        schedule: schedule::to_display_form(&entry.schedule),
-        zone: entry.zone.clone(),
-        note: progress.next_s.as_ref().err().unwrap_or(&progress.history.note).clone(),
+    let rows = entries.into_iter().take(count_max).map(|(uid, entry, progress)| {
+        let run = NextCronRun {
+            uid: uid.into(),
+            line: entry.line.into(),
+            next_s: progress.next_s.as_ref().copied().unwrap_or(0),
+            last_job: progress.history.job.0,
+            name: dc_spool::job::decode_name(&entry.record).unwrap_or_default(),
+            schedule: schedule::to_display_form(&entry.schedule),
+            zone: entry.zone.clone(),
+            note: progress.next_s.as_ref().err().unwrap_or(&progress.history.note).clone(),
+        };
+        run.shown_to(caller.audience(uid))
     });
     rows.collect()
 }

@@ -9,6 +9,7 @@ use crate::daemon::net::connections::{Connections, WaitingClient};
 use crate::daemon::requests::caller::Caller;
 use dc_model::VERSION_8;
 use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::privacy::Audience;
 use dc_model::cluster::{NodeRow, ResourceRequest, ToClient, Waits};
 use dc_model::job::JobRecord;
 use dc_model::wire::FromStarter;
@@ -149,7 +150,7 @@ impl Subscriptions {
             );
         }
         if let Some(status) = view.status() {
-            let reason = source.job_cache.failure_reason(source.core, id);
+            let reason = source.job_cache.failure_reason(source.core, id, Audience::Owner);
             if !reason.is_empty() {
                 connections.reply_when_durable(
                     source.journal,

@@ -3,6 +3,7 @@
 mod balancing;
 mod cost;
 mod edited_domain;
+mod endless_inputs;
 mod fields;
 mod inputs;
 mod learned;

@@ -119,7 +119,7 @@ fn tiff_error(why: &str) -> DomainError {
 /// The text of the file in which GDAL keeps what it could not write into this one; empty if there is none.
 fn auxiliary_xml(path: &Path) -> String {
     let beside = Some(with_suffix(path, ".aux.xml")).filter(|it| it.is_file());
-    beside.and_then(|it| std::fs::read_to_string(it).ok()).unwrap_or_default()
+    beside.and_then(|it| dc_sys::files::read_input_text(it).ok()).unwrap_or_default()
 }
 
 fn with_suffix(path: &Path, suffix: &str) -> PathBuf {

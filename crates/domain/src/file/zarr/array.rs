@@ -2,18 +2,24 @@
 
 use super::metadata::{ArrayLayout, ElementType};
 use super::{ZarrError, attributes, codecs};
+use crate::DomainError;
+use crate::dataset::UNPACKED_BYTES_MAX;
 use crate::file::datasets::try_alloc_buffer;
 use crate::netcdf::NetCdfType;
+use dc_sys::files::read_open_input;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// How much of the chunks that successive rows share is kept, unless a single row needs more.
 const CACHE_BYTES: u64 = 256 << 20;
+/// The most bytes of the chunks that a single row needs.
+const ROW_CHUNKS_BYTES_MAX: u64 = 2 * UNPACKED_BYTES_MAX;
 /// A list of more texts than this is left out.
 const LABELS_MAX: u64 = 1 << 20;
-/// The most bytes of a chunk of texts that follow their lengths.
-const TEXT_CHUNK_BYTES_MAX: u64 = 32 << 20;
+/// The most bytes of a chunk of texts, and of a list of texts that are padded to one length.
+const TEXT_BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct ZarrArray {
@@ -33,9 +39,12 @@ impl ZarrArray {
     }
 
     fn read_chunk(&self, indices: &[u64], bytes_max: u64) -> Result<Option<Vec<u8>>, ZarrError> {
-        let mut bytes = match std::fs::read(self.directory.join(self.layout.keys.file_name(indices))) {
+        if bytes_max > UNPACKED_BYTES_MAX {
+            return Err(DomainError::ChunksTooLarge { bytes: bytes_max }.into());
+        }
+        let mut bytes = match File::open(self.directory.join(self.layout.keys.file_name(indices))) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read?,
+            file => read_open_input(&file?, UNPACKED_BYTES_MAX)?,
         };
         for codec in self.layout.codecs.iter().rev() {
             bytes = codecs::decode(codec, bytes, bytes_max)?;
@@ -75,6 +84,7 @@ impl ZarrArray {
         }
         let step = self.stride(last) as usize;
         let mut row = try_alloc_buffer(row_bytes)?;
+        let mut held_bytes = 0;
         for part in row.chunks_mut(chunk[last] as usize * size) {
             if !self.cache.contains_key(&indices) {
                 self.cache.insert(indices.clone(), self.read_chunk(&indices, chunk_bytes)?);
@@ -93,6 +103,10 @@ impl ZarrArray {
                     }
                 }
             }
+            held_bytes += self.cache[&indices].as_ref().map_or(0, Vec::len) as u64;
+            if held_bytes > ROW_CHUNKS_BYTES_MAX {
+                return Err(DomainError::ChunksTooLarge { bytes: held_bytes }.into());
+            }
             indices[last] += 1;
         }
         Ok((at - at % row_bytes, row))
@@ -107,16 +121,23 @@ impl ZarrArray {
         };
         let bytes_max = match self.layout.element {
             ElementType::Utf32(width) | ElementType::Ascii(width) => width.saturating_mul(count),
-            _ => TEXT_CHUNK_BYTES_MAX,
+            _ => TEXT_BYTES_MAX,
         };
+        let fill = self.layout.fill.as_str().unwrap_or_default();
+        if bytes_max.max(fill.len() as u64 * count) > TEXT_BYTES_MAX {
+            return Ok(None);
+        }
         let mut labels = Vec::new();
         for index in 0..length.div_ceil(count) {
             let texts = match self.read_chunk(&[index], bytes_max) {
                 Ok(Some(bytes)) => self.split_texts(&bytes, count).ok_or(ZarrError::DamagedChunk)?,
-                Ok(None) => vec![self.layout.fill.as_str().unwrap_or_default().to_owned(); count as usize],
+                Ok(None) => vec![fill.to_owned(); count as usize],
                 Err(ZarrError::Codec(_)) => return Ok(None),
                 Err(error) => return Err(error),
             };
+            if texts.iter().any(|text| text.len() as u64 * length > TEXT_BYTES_MAX) {
+                return Ok(None);
+            }
             labels.extend(texts);
         }
         labels.truncate(length as usize);

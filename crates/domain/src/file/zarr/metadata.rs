@@ -187,7 +187,8 @@ fn read_json(path: &Path) -> Result<Value, ZarrError> {
     if !path.is_file() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(&quote_non_finite(&std::fs::read(path)?)).map_err(|_| ZarrError::Metadata("JSON"))
+    serde_json::from_slice(&quote_non_finite(&dc_sys::files::read_input(path)?))
+        .map_err(|_| ZarrError::Metadata("JSON"))
 }
 
 /// Python writes NaN and the infinities in attributes as bare words, which JSON does not allow.

@@ -65,8 +65,7 @@ pub struct NodeUsage {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobHistory {
     pub entry: AccountingEntry,
-    /// Why the job has failed, in one line. Empty if its state tells all, or if the line has a path that the user may
-    /// not see.
+    /// Why the job has failed, in one line. Empty if its state tells all. Only for the owner and operators.
     pub cause: String,
     /// With that of its steps. An array has the sum of its tasks.
     pub usage: Usage,

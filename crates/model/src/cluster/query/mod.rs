@@ -9,6 +9,7 @@ pub mod job_request;
 pub mod job_state;
 pub mod members;
 pub mod pending;
+pub mod privacy;
 pub(super) mod queues;
 pub(super) mod rows;
 pub(super) mod site;

@@ -134,7 +134,7 @@ pub struct NodeRowAdditions {
     pub memory_free_bytes: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct JobRow {
     pub id: u64,
     /// The job's UUID, which identifies it in all files.
@@ -162,7 +162,7 @@ pub struct JobRow {
     pub left_ms: Option<u64>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SubtaskRow {
     pub subtask: SubtaskId,
     /// `split`, `computing`, `computed`, `merging`, `completed` or `failed`.

@@ -291,8 +291,7 @@ pub(super) fn submit_and_follow(
 /// The warning for a job with `--mem` if none of these nodes can hold it to that.
 #[must_use]
 pub fn unenforced_memory_warning(nodes: &[NodeRow]) -> Option<String> {
-    let lacks_limits =
-        |node: &NodeRow| matches!(node.enforced, Some(limits) if !limits.memory && !limits.scripts);
+    let lacks_limits = |node: &NodeRow| matches!(node.enforced, Some(limits) if !limits.memory);
     if nodes.is_empty() || !nodes.iter().all(lacks_limits) {
         return None;
     }

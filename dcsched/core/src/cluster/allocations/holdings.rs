@@ -182,13 +182,6 @@ impl<'a> Allocations<'a> {
         }
     }
 
-    /// Whether a job's queue gives out memory by rules, so that all ranks are held to theirs.
-    #[must_use]
-    pub fn queue_has_memory_rules(self, id: JobId) -> bool {
-        let rules = self.tables.queues().shape_rules_of(id);
-        rules.default_memory(true) != MemoryRequest::Default || rules.memory_max != MemoryRequest::Default
-    }
-
     fn memory_limit_of(self, script: JobId, share: Option<&HoldingShare>) -> u64 {
         if let Some(share) = share
             && share.is_memory_limit

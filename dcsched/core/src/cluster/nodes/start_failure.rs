@@ -17,9 +17,6 @@ const START_FAILURE_NODES_MAX: usize = 8;
 const FAILED_USERS_TO_DRAIN_NODE: usize = 2;
 /// How long a job's failure to start counts against a node, in ns.
 const NODE_BLAME_EXPIRY_NS: u64 = 3_600_000_000_000;
-/// The most characters of a start failure's message in a node's drain reason, so that the reason fits into its journal
-/// record.
-const DRAIN_REASON_CHARS_MAX: usize = 200;
 
 /// The outcome of an attempt whose launch was ordered, but which never started.
 pub(crate) const UNSTARTED_OUTCOME: Outcome = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 0 };
@@ -257,8 +254,8 @@ pub(crate) fn blame_failed_nodes(
     if let Some(JobNodeFaults { suspect_nodes, refused_by, .. }) = live.faults.as_deref_mut() {
         suspect_nodes.retain(|suspect, failed| {
             let is_proven = *suspect != node && (failed.is_none() || *failed == Some(subtask));
-            if is_proven && let Some((_, why)) = refused_by.get(suspect) {
-                blamed.push((*suspect, why.clone()));
+            if is_proven && refused_by.contains_key(suspect) {
+                blamed.push(*suspect);
             }
             !is_proven
         });
@@ -266,17 +263,17 @@ pub(crate) fn blame_failed_nodes(
     if let Some(live_node) = tables.nodes.live_mut(node) {
         live_node.blamed_by.remove(&uid);
     }
-    for (node, why) in blamed {
+    for node in blamed {
         // The node may have been forgotten since the failure.
         let Some(live_node) = tables.nodes.live_mut(node) else { continue };
         let users = &mut live_node.blamed_by;
         users.retain(|_, at| now.saturating_sub(*at) < NODE_BLAME_EXPIRY_NS);
         users.insert(uid, now);
         if users.len() >= FAILED_USERS_TO_DRAIN_NODE && tables.nodes().is_node_in_service(node) {
-            let printable = why.chars().filter(|character| !character.is_control());
-            let why: String = printable.take(DRAIN_REASON_CHARS_MAX).collect();
-            let reason =
-                format!("jobs of several users fail to start here and start elsewhere; job {id}: {why}");
+            // All users read this reason, and the cause may name a user's file.
+            let reason = format!(
+                "jobs of several users fail to start here and start elsewhere; see dcctl explain {id}"
+            );
             requests.extend(submit::on_drain(tables, node, true, reason, out));
         }
     }

@@ -6,6 +6,7 @@ use crate::cluster::shape::ShapeDemand;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{JobId, NodeId, Status, Tables};
 use dc_job::job::JobPhase;
+use dc_model::cluster::query::privacy::Audience;
 use dc_model::cluster::{MemoryRequest, NodeRequest, NodeState, ResourceRequest};
 use dc_model::syntax::size::format_size;
 
@@ -69,7 +70,8 @@ impl Status<'_> {
                 aftercorr::aftercorr_wait_text(tables, id).or_else(|| tables.jobs().held_tasks_text(id));
             return text.unwrap_or_default();
         }
-        node_wait_text(tables, id, live, &entry.resource_request) + &tables.rules().core_caps_text(id)
+        node_wait_text(tables, id, live, &entry.resource_request, self.audience)
+            + &tables.rules().core_caps_text(id)
     }
 
     /// Describes a job's state, cores and pending reason in several lines.
@@ -94,6 +96,7 @@ impl Status<'_> {
         }
         for (node, (_, why)) in &live.faults().refused_by {
             let name = self.tables.nodes().node_name(*node);
+            let why = self.audience.private_reason(why);
             text += &format!(
                 "{name} could not run it, and is not asked again before its dcd is started again: {why}\n"
             );
@@ -173,7 +176,13 @@ impl Status<'_> {
 }
 
 /// Why a job that no rule blocks gets no nodes.
-fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: &ResourceRequest) -> String {
+fn node_wait_text(
+    tables: &Tables,
+    id: JobId,
+    live: &LiveJob,
+    resource_request: &ResourceRequest,
+    audience: Audience,
+) -> String {
     let nodes = tables.nodes();
     let all = tables.durable.nodes.keys().copied();
     let mut eligible: Vec<NodeId> = all.filter(|node| nodes.is_node_usable_for(id, *node)).collect();
@@ -197,7 +206,7 @@ fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: 
     eligible.retain(|node| !nodes.has_node_refused(*node, id));
     if let Some(node) = refuser
         && (eligible.is_empty() || !tables.placement().has_enough_other_nodes(id, |_| true))
-        && let Some(why) = refusal_text(live, node)
+        && let Some(why) = refusal_text(live, node, audience)
     {
         return format!("{} cannot run it: {why}", nodes.node_name(node));
     }
@@ -221,9 +230,9 @@ fn node_wait_text(tables: &Tables, id: JobId, live: &LiveJob, resource_request: 
 }
 
 /// Why a node that has refused a job cannot run it.
-fn refusal_text(live: &LiveJob, node: NodeId) -> Option<String> {
+fn refusal_text(live: &LiveJob, node: NodeId, audience: Audience) -> Option<String> {
     if let Some((_, why)) = live.faults().refused_by.get(&node) {
-        return Some(why.clone());
+        return Some(audience.private_reason(why).to_owned());
     }
     let option = live.job.as_ref()?.spec().options.option_of_version_8()?;
     Some(format!("its dcd must be upgraded for {option}"))

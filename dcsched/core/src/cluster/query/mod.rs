@@ -22,6 +22,7 @@ use super::{
     Admission, Allocations, Cluster, JobId, Jobs, NodeId, Nodes, Placement, Queues, SiteRules, Tables,
 };
 use crate::cluster::Refusal;
+use dc_model::cluster::query::privacy::Audience;
 use dc_model::{SubtaskId, Tick};
 
 /// Why jobs wait and what happens to nodes, as far as that takes the components' state too.
@@ -34,6 +35,15 @@ pub struct Status<'a> {
     pub(super) power: &'a PowerSaving,
     downtime: &'a JobDowntimes,
     deferred_ends: &'a DeferredScriptEnds,
+    audience: Audience,
+}
+
+impl Status<'_> {
+    /// Says whom the texts are for. Without that they are fit for every user.
+    #[must_use]
+    pub fn shown_to(self, audience: Audience) -> Self {
+        Self { audience, ..self }
+    }
 }
 
 impl Status<'_> {
@@ -65,7 +75,16 @@ impl Cluster {
     #[must_use]
     pub fn status(&self) -> Status<'_> {
         let Self { tables, dependencies, preemption, moves, power, downtime, deferred_ends, .. } = self;
-        Status { tables, dependencies, preemption, moves, power, downtime, deferred_ends }
+        Status {
+            tables,
+            dependencies,
+            preemption,
+            moves,
+            power,
+            downtime,
+            deferred_ends,
+            audience: Audience::Everyone,
+        }
     }
 
     #[must_use]

@@ -97,8 +97,10 @@ fn node_refusal_is_shown_as_pending_and_end_reason() {
         why: "there is no user 1000".to_owned(),
     });
     world.sync();
-    assert_eq!(world.cluster.status().pending_reason_text(job), "a cannot run it: there is no user 1000");
-    assert!(world.cluster.status().explain_job(job).contains("there is no user 1000"));
+    let for_owner = world.cluster.status().shown_to(dc_model::cluster::query::privacy::Audience::Owner);
+    assert_eq!(for_owner.pending_reason_text(job), "a cannot run it: there is no user 1000");
+    assert!(for_owner.explain_job(job).contains("there is no user 1000"));
+    assert!(!world.cluster.status().explain_job(job).contains("user 1000"));
     world.step(ClusterEvent::Stop { job, reason: StopReason::Error });
     world.sync();
     assert_eq!(world.cluster.jobs().get(job).unwrap().end_reason(), "a cannot run it: there is no user 1000");

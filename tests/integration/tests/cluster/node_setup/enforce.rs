@@ -25,7 +25,7 @@ fn node_confines_ranks_to_their_cores_and_memory() {
         return;
     }
     let mut cluster = OneHostCluster::without_nodes();
-    add_node(&mut cluster, "held", "topology = \"auto\"\nenforce = \"all\"");
+    add_node(&mut cluster, "held", "topology = \"auto\"\nenforce = \"batch\"");
     add_node(&mut cluster, "loose", "topology = \"auto\"\nenforce = \"none\"");
     let (held, loose) =
         (wait_for_node_state(&cluster, "held", "up"), wait_for_node_state(&cluster, "loose", "up"));
@@ -36,14 +36,14 @@ fn node_confines_ranks_to_their_cores_and_memory() {
     assert_eq!(dcrun(&cluster, "-w held --bind none", WIDEN).1, bound);
     assert_eq!(is_confined(&dcrun(&cluster, "-w loose", WIDEN).1), loose["cores"] == 1);
     add_node(&mut cluster, "usual", "topology = \"auto\"");
-    assert_eq!(wait_for_node_state(&cluster, "usual", "up")["enforced"], "batch");
+    assert_eq!(wait_for_node_state(&cluster, "usual", "up")["enforced"], "all");
     // The script hides the signal, as a driver of worker processes does.
     let greedy = format!("{TAKE_40M} || exit 1");
     for (options, status) in [
         ("-w held --mem 20M", 253),
         ("-w held --mem 60M", 0),
         ("-w loose --mem 20M", 0),
-        ("-w usual --mem 20M", 0),
+        ("-w usual --mem 20M", 253),
     ] {
         let said = dcrun(&cluster, &format!("{options} --restarts 0"), &greedy);
         assert_eq!(said.0, status, "{options}: {said:?}");

@@ -86,8 +86,8 @@ impl TypedPage {
                 for wanted in &shown {
                     let found = printed.lines().find(|it| matches_shown(wanted, it));
                     let found = found.unwrap_or_else(|| panic!("{line} does not print {wanted}"));
-                    if wanted.ends_with("TOKEN") {
-                        found.rsplit(' ').next().unwrap().clone_into(&mut self.token);
+                    if let Some(at) = wanted.split_whitespace().position(|word| word == "TOKEN") {
+                        found.split_whitespace().nth(at).unwrap().clone_into(&mut self.token);
                     }
                 }
             }

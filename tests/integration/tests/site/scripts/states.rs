@@ -65,7 +65,7 @@ fn stopped_jobs_keep_their_usage_and_a_timeout_is_in_the_output() {
 
 #[test]
 fn a_memory_kill_inside_a_script_does_not_release_afterok() {
-    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
+    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).memory {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }
@@ -85,7 +85,7 @@ fn a_memory_kill_inside_a_script_does_not_release_afterok() {
 
 #[test]
 fn a_peak_between_two_samples_is_taken_from_the_control_group() {
-    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
+    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).memory {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }
@@ -107,7 +107,7 @@ fn a_peak_between_two_samples_is_taken_from_the_control_group() {
 
 #[test]
 fn retry_mem_raises_the_request_up_to_the_queues_limit() {
-    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
+    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).memory {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }

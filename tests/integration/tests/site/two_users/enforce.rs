@@ -66,7 +66,7 @@ fn steps_of_another_user_share_memory_on_a_node_without_the_script() {
     site.kill_dcd("n2");
     site.start_dcd("n2");
     until("the node's limits", || {
-        site.as_user("ann", "dcinfo").args("-o enforced").run().stdout.contains("batch").then_some(())
+        site.as_user("ann", "dcinfo").args("-o enforced").run().stdout.contains("all").then_some(())
     });
     let srun = "srun --overlap -N 1 -n 1 -w n2";
     let script = format!(
@@ -92,7 +92,7 @@ fn ranks_of_another_user_are_confined_to_cores_and_memory() {
     fs::write(&config, fs::read_to_string(&config).unwrap() + &format!("{key} = {dirs}\n")).unwrap();
     site.kill_dcd("node");
     site.start_dcd("node");
-    until("the node's limits", || (info(&site, "enforced") == "batch").then_some(()));
+    until("the node's limits", || (info(&site, "enforced") == "all").then_some(()));
 
     let run = |program, options, script: &str| site.as_user("ann", program).args(options).arg(script).run();
     assert_eq!(run("dcrun", "--restarts 1 sh -c", WIDEN).assert_status(0).stdout, "ann 0\n");

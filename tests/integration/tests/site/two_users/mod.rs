@@ -8,6 +8,7 @@ mod groups;
 mod hooks;
 mod protection;
 mod scripts;
+mod secrets;
 mod set_up;
 mod shared_directories;
 mod site;

@@ -52,6 +52,10 @@ fn dc_setup_creates_a_site_that_enforces_limits() {
     let lines = head.finish().assert_status(0).stdout;
     assert_eq!(lines.lines().count(), 2, "{lines}");
     let line = lines.lines().next().unwrap();
+    assert!(
+        line.starts_with("echo dcjoin1.") && line.ends_with(":7700 -"),
+        "the token is an argument: {line}"
+    );
     let on_node = |user, line: &str| site.as_user_on(1, user, "sh").arg("-c").arg(line).run();
     let _ = on_node("ann", line).assert_status(125);
     let _ = on_node("root", &line.replace(":7700", ":7799")).assert_status(125);
@@ -77,7 +81,7 @@ fn dc_setup_creates_a_site_that_enforces_limits() {
     let dcd = || site.as_user_on(1, "dc", "env").args("DC_GPU_ROOT=/run/gpus dcd").start();
     let first = dcd();
     site.wait_for_nodes(1);
-    assert_eq!(site.as_user("ann", "dcinfo").args("-h -o enforced").run().stdout, "batch\n");
+    assert_eq!(site.as_user("ann", "dcinfo").args("-h -o enforced").run().stdout, "all\n");
     if !has_gpus {
         return dc_test_support::skip!("GPUs under dc-exec: no control groups of version 2");
     }

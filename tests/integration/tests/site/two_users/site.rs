@@ -105,6 +105,11 @@ impl MultiUserSite {
         Self::start_with(what, CONFIG, &["node"])
     }
 
+    /// Starts a site whose scheduler serves metrics at port 7709.
+    pub fn start_with_metrics(what: &str) -> Option<Self> {
+        Self::start_with(what, &CONFIG.replace("[node]", "metrics = \"127.0.0.1:7709\"\n[node]"), &["node"])
+    }
+
     /// Starts a site with nodes n1 and n2 on the same host, which keep copies of each other's checkpoints.
     pub fn start_two(what: &str) -> Option<Self> {
         let config = CONFIG.replace("[node]", "lease = \"3s\"\n[node]") + TWO;

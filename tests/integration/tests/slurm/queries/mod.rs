@@ -212,7 +212,7 @@ fn node_loss_and_oom_have_their_slurm_states() {
     );
     site.wait_for_output("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
 
-    if !dc_host::cgroup::parents::enforceable_on_node(dc_model::wire::EnforcedLimits::ALL, false).scripts {
+    if !dc_host::cgroup::parents::enforceable_on_node(dc_model::wire::EnforcedLimits::ALL, false).memory {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }

@@ -3,8 +3,24 @@
 use super::{MASK, WAITS, get, wait_for_value};
 use dc_integration::http::WebServer;
 use dc_integration::test_dir::TestDir;
-use dc_integration::{built_path, until};
+use dc_integration::{RunningCommand, built_path, until};
 use serde_json::json;
+
+/// The link of a dcrun whose messages go to a pipe, and so have no token.
+fn private_link(job: &RunningCommand) -> String {
+    let line = job.wait_for_stderr("watch at the link in ");
+    std::fs::read_to_string(line.split_once("link in ").unwrap().1.trim()).unwrap().trim().to_owned()
+}
+
+#[test]
+fn the_token_is_printed_only_into_a_private_file() {
+    let scratch = TestDir::new();
+    for (umask, has_token) in [("077", true), ("022", false)] {
+        let script = format!("chmod 755 . ..; umask {umask}; dcrun --web -n 1 true 2>{umask}; cat {umask}");
+        let said = scratch.command("sh").arg("-c").arg(script).run().assert_status(0).stdout_text();
+        assert!(said.contains("watch at") && said.contains("#token=") == has_token, "{said}");
+    }
+}
 
 #[test]
 fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
@@ -13,7 +29,7 @@ fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
     let kernel = format!("echo block $DC_SUBTASK; [ $DC_SUBTASK$DC_ATTEMPT != 11 ] || kill -9 $$; {WAITS}");
     let job = scratch.dcrun("--web --restarts 3 -n 4 --oversubscribe --domain mask.pbm --split 4 -o out.%T");
     let job = job.env("SECRET", "not-for-pages").shell_kernel(&kernel).start();
-    let web = WebServer::from_link(&job.wait_for_stderr("watch at")).unwrap();
+    let web = WebServer::from_link(&private_link(&job)).unwrap();
     job.wait_for_stderr("ssh -N -L");
     let key = format!("jobs/{}", get(&web, "info")["job"].as_str().unwrap());
     wait_for_value(&web, &format!("{key}/events"), "/subtasks/attempt", json!([1, 2, 1, 1]));
@@ -109,7 +125,8 @@ fn dcruns_page_takes_its_proxy_from_the_environment() {
         .env("DC_WEB_URL", "https://hpc.example/proxy/{port}")
         .shell_kernel(WAITS)
         .start();
-    let link = job.wait_for_stderr("watch at https://hpc.example/proxy/");
+    let link = private_link(&job);
+    assert!(link.starts_with("https://hpc.example/proxy/"), "{link}");
     let (port, token) = link.split_once("/proxy/").unwrap().1.split_once('/').unwrap();
     let web = WebServer::from_link(&format!("http://127.0.0.1:{port}/{token}")).unwrap();
     let stream = std::net::TcpStream::connect(&web.address).unwrap();
