@@ -26,7 +26,7 @@ macro_rules! stages {
             /// because it would be missing again.
             #[must_use]
             pub fn may_pass(self) -> bool {
-                !matches!(self, Self::Exec | Self::Files | Self::Output | Self::Input | Self::Result)
+                !matches!(self, Self::Exec | Self::Files | Self::Output | Self::Input | Self::Result | Self::Spool)
             }
 
             /// The action that failed, for messages: "cannot …".
@@ -69,6 +69,8 @@ stages! {
     Limits = 17, "enter its control group";
     /// Showing a sign of life within `--stall`. The attempt ran; the errno is that time, in seconds.
     Stall = 18, "show a sign of life";
+    /// Writing to the job's directory on a node of a cluster, whose disk is full or fails. The attempt may have run.
+    Spool = 19, "write to the node's spool";
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,6 +102,8 @@ impl Outcome {
     pub const STARTER_DIED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 130 };
     /// One of several equal ranks that has loaded an MPI in which it is alone. The errno is ELIBACC.
     pub const MPI_ALONE: Self = Self::NotLaunched { stage: LaunchStage::Launcher, errno: 79 };
+    /// The node's spool has no room, and the job's own files have taken much of it. The errno is EDQUOT.
+    pub const SPOOL_FILLED: Self = Self::NotLaunched { stage: LaunchStage::Spool, errno: 122 };
 
     /// The outcome of `MPI_Abort(code)`. A status that shells use for signals is stored as a negative errno, so that it
     /// is not mistaken for that signal.
@@ -125,8 +129,14 @@ impl Outcome {
     /// Whether the program was never executed, so that it can be tried elsewhere without running twice.
     #[must_use]
     pub fn is_start_failure(self) -> bool {
-        use LaunchStage::{Input, Launcher, Output, Result, Stall, Time};
-        matches!(self, Self::NotLaunched { stage, .. } if !matches!(stage, Input | Launcher | Output | Result | Stall | Time))
+        use LaunchStage::{Input, Launcher, Output, Result, Spool, Stall, Time};
+        matches!(self, Self::NotLaunched { stage, .. } if !matches!(stage, Input | Launcher | Output | Result | Spool | Stall | Time))
+    }
+
+    /// Whether the attempt has failed because its node's spool is full or cannot be written.
+    #[must_use]
+    pub fn is_spool_failure(self) -> bool {
+        matches!(self, Self::NotLaunched { stage: LaunchStage::Spool, .. })
     }
 
     /// Whether the attempt's run time is known and counts, also as lost work.
@@ -205,6 +215,9 @@ impl fmt::Display for Outcome {
             &Self::MPI_ALONE => {
                 f.write_str("it loads an MPI, and is rank 0 of 1: give --mpi=native or --mpi=none")
             }
+            &Self::SPOOL_FILLED => f.write_str(
+                "the job's files have filled the node's spool: write less, or give dcrun --continue DIR",
+            ),
             &Self::STARTER_DIED => f.write_str("its starter died"),
             &Self::NODE_FAILED => f.write_str("the node failed, and --no-requeue forbids a rerun"),
             Self::NotLaunched { stage: LaunchStage::Time, errno: seconds } => {

@@ -178,7 +178,7 @@ impl NodeSystem {
         let FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, .. } = *report else { return };
         if outcome.is_success() {
             self.copies.on_result(job, FinishedResult { subtask, attempt, ran_ns });
-        } else if !stopped && !outcome.is_start_failure() {
+        } else if !stopped && !outcome.is_start_failure() && !outcome.is_spool_failure() {
             self.deferred_launches.failed_here.entry(job).or_default().insert((subtask, attempt));
         }
     }

@@ -1,7 +1,7 @@
 //! dcd's state directory: `lock` (one dcd at a time), `home` (a random ID of the directory), `start` (number
 //! of starts), `epoch` (the newest scheduler epoch obeyed). Also knows where the jobs' directories are.
 //!
-//! What a full disk does not take is saved when there is room. The node is drained until then, so that no starter gets a
+//! What a full or read-only disk does not take is saved when it does. The node is drained until then, so that no starter gets a
 //! number from an unsaved count.
 
 use super::facts::parse_uuid;
@@ -76,7 +76,7 @@ pub struct NodeStateDir {
     home_id: [u8; 16],
     start_count: u64,
     epoch_seen: u32,
-    /// The files that the disk had no room for, with their text.
+    /// The files that the disk has not taken, with their text.
     unsaved: BTreeMap<&'static str, String>,
     position: Option<SchedulerPosition>,
     /// The thread that saves positions: on a disk that hangs, dcd must still report that.
@@ -177,7 +177,7 @@ impl NodeStateDir {
         self.position_writer.iter().for_each(|thread| _ = thread.send(position));
     }
 
-    /// Saves what the disk had no room for.
+    /// Saves what the disk has not taken.
     pub fn retry_unsaved(&mut self) {
         for (name, line) in std::mem::take(&mut self.unsaved) {
             self.save_line(name, line).unwrap_or_else(|error| tracing::warn!("{error}"));
@@ -210,7 +210,7 @@ impl NodeStateDir {
     fn save_line(&mut self, name: &'static str, line: String) -> Result<(), FileError> {
         self.unsaved.remove(name);
         match self.dir.replace(name, |file| writeln!(file, "{line}")) {
-            Err(error) if error.is_disk_full() => drop(self.unsaved.insert(name, line)),
+            Err(error) if error.disk_fault().is_some() => drop(self.unsaved.insert(name, line)),
             saved => saved?,
         }
         Ok(())

@@ -341,6 +341,10 @@ impl AgentHost for NodeSystem {
         since_ns >= self.settings.stall_timeout_ns()
     }
 
+    fn check_disks(&mut self, now: u64) -> Option<FromNode> {
+        self.checks.check_disks(now)
+    }
+
     fn awaits_health_check(&self) -> bool {
         self.awaits_first_checks()
     }

@@ -1,9 +1,9 @@
 //! A node's daemon and its scheduler: jobs from their opening to their closing.
 
 use crate::cluster::*;
-use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::{Attempt, Outcome, SubtaskId};
 use dc_test_support::process::is_alive;
 
 #[test]
@@ -39,6 +39,27 @@ fn job_opens_runs_and_closes() {
     until("the starter's end", || !is_alive(starter));
     // Closing it again changes nothing.
     session.close(job.uuid, true);
+}
+
+#[test]
+fn a_launch_that_waits_for_its_starter_can_be_stopped() {
+    let mut sched = FakeNodeScheduler::local();
+    let tmp = tempfile::tempdir().unwrap();
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "exec sleep 1000")]);
+    session.wait_for_start(job.uuid, 0, 1);
+    // The next starter has to wait for the end of this one, as it does for a disk that hangs.
+    session.send(&ToNode::Close { job: job.uuid, remove: false, is_removed_later: false });
+    session.open(&job);
+    session.order(job.uuid, &[shell(1, 1, "exit 0")]);
+    let stop = |subtask| ToStarter::Stop { subtask: SubtaskId(subtask), attempt: Attempt(1), signal: 15 };
+    session.order(job.uuid, &[stop(1)]);
+    assert_eq!(session.wait_for_end(job.uuid, 1, 1).2, Outcome::Signalled(15));
+    node.signal(nix::sys::signal::Signal::SIGUSR1);
+    node.wait();
 }
 
 #[test]

@@ -129,13 +129,15 @@ impl Kernel {
         named: &str,
         check: fn(&mut Self, ResultFormat) -> Result<(), KernelError>,
     ) -> Result<ResultFormat, KernelError> {
-        size_limit::with_sigxfsz_blocked(|| {
+        let written = size_limit::with_sigxfsz_blocked(|| {
             let subtask = self.env.subtask;
             let store = self.store()?;
             let mut writer = store.results.writer(subtask, store.attempt, dtype, layout, values_per_cell)?;
             writer.append_all(input, named)?;
             check(self, writer.format()?)?;
             Ok(writer.finish()?)
-        })
+        });
+        self.report_write(&written, true);
+        written
     }
 }

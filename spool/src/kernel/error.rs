@@ -6,7 +6,8 @@ use crate::record_file::RecordFileError;
 use crate::result::{ResultDescriptionError, ResultFormat, ResultFormatError, ResultWriteError};
 use dc_domain::DomainError;
 use dc_model::{Attempt, GridBlock, Restart};
-use dc_sys::files::{FileError, escaped};
+use dc_sys::files::{FileError, FileOp, escaped};
+use nix::errno::Errno;
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -123,5 +124,21 @@ fn block_shape(block: &GridBlock, values: u64) -> Vec<u64> {
 impl From<ResultFormatError> for KernelError {
     fn from(error: ResultFormatError) -> Self {
         Self::Result(error.into())
+    }
+}
+
+impl KernelError {
+    /// The errno, if a write has failed because the disk is full, read-only or broken.
+    pub(super) fn disk_fault(&self) -> Option<Errno> {
+        match self {
+            Self::File(error)
+            | Self::Checkpoint(CheckpointError::File(error))
+            | Self::Result(ResultWriteError::File(error))
+                if error.op != FileOp::Read =>
+            {
+                error.disk_fault()
+            }
+            _ => None,
+        }
     }
 }

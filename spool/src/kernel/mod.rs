@@ -23,7 +23,7 @@ pub use standalone::{StandaloneSpoolError, standalone_job_uuid};
 pub use subtask_list::RankSubtask;
 
 use crate::checkpoint::{CheckpointError, Region, RegionMut};
-use crate::progress::ProgressSlot;
+use crate::progress::{FailedWrite, ProgressSlot};
 use dc_domain::Domain;
 use dc_model::{Attempt, KernelStep, Rank, Restart, SubtaskId};
 use dc_sys::files::{DiskIo, RealDisk};
@@ -67,10 +67,11 @@ impl Kernel {
     /// # Errors
     /// As [`Self::from_env`].
     pub fn from_env_without_progress() -> Result<Self, KernelError> {
-        Ok(Self::new(
-            KernelEnv { progress_file: None, ..KernelEnv::read(std::env::var_os)? },
-            Arc::new(RealDisk),
-        ))
+        let mut env = KernelEnv::read(std::env::var_os)?;
+        let progress_file = env.progress_file.take();
+        let mut kernel = Self::new(env, Arc::new(RealDisk));
+        kernel.env.progress_file = progress_file;
+        Ok(kernel)
     }
 
     /// Creates the kernel's handle from the given environment and disk. Only the progress slot is opened at once, and
@@ -164,7 +165,19 @@ impl Kernel {
         if let (Ok(_), Some(slot)) = (&written, &self.slot) {
             slot.report_checkpoint(step);
         }
+        self.report_write(&written, false);
         written
+    }
+
+    /// Tells the starter if the disk has refused a write, so that the kernel's failure does not count as its own.
+    fn report_write<T>(&mut self, written: &Result<T, KernelError>, is_result: bool) {
+        let errno = written.as_ref().err().and_then(KernelError::disk_fault);
+        if errno.is_some() && self.slot.is_none() {
+            self.slot = open_progress_slot(&self.env);
+        }
+        if let Some(slot) = &self.slot {
+            slot.report_write(errno.map(|errno| FailedWrite { errno, is_result }));
+        }
     }
 
     /// Reports how many cells are done.

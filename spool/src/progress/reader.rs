@@ -2,8 +2,8 @@
 //! nothing the other side does to the file can crash the reader.
 
 use super::{
-    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES,
-    PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, SlotProgress, TAG_WORD_INDEX,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_MASK, CHECKPOINT_COUNT_WORD_INDEX, FailedWrite, POLLING_WORD_INDEX,
+    PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, SlotProgress, TAG_WORD_INDEX,
 };
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -40,7 +40,8 @@ impl ProgressFileReader {
             attempt,
             cells: before[CELLS_WORD_INDEX],
             step: before[STEP_WORD_INDEX],
-            checkpoints: before[CHECKPOINT_COUNT_WORD_INDEX],
+            checkpoints: before[CHECKPOINT_COUNT_WORD_INDEX] & CHECKPOINT_COUNT_MASK,
+            failed_write: FailedWrite::from_word(before[CHECKPOINT_COUNT_WORD_INDEX]),
             polls_for_checkpoints: before[POLLING_WORD_INDEX] != 0,
         })
     }

@@ -3,9 +3,9 @@
 use super::map::MappedWords;
 use super::work_clock::poll_stamp;
 use super::{
-    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX,
-    PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX,
-    slot_owner_tag,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_MASK, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX,
+    FailedWrite, POLLING_WORD_INDEX, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, TAG_WORD_INDEX,
+    WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX, slot_owner_tag,
 };
 use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use std::fs::OpenOptions;
@@ -69,7 +69,7 @@ impl ProgressSlot {
 
     /// Reports that the kernel would go on from a checkpoint, although it may not have written one yet.
     pub fn report_restore(&self) {
-        if self.word(CHECKPOINT_COUNT_WORD_INDEX).load(Ordering::Acquire) == 0 {
+        if self.word(CHECKPOINT_COUNT_WORD_INDEX).load(Ordering::Acquire) & CHECKPOINT_COUNT_MASK == 0 {
             self.word(STEP_WORD_INDEX).store(1, Ordering::Release);
         }
     }
@@ -78,6 +78,13 @@ impl ProgressSlot {
     pub fn report_checkpoint(&self, step: KernelStep) {
         self.word(STEP_WORD_INDEX).store(step, Ordering::Release);
         self.word(CHECKPOINT_COUNT_WORD_INDEX).fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Reports whether the disk has refused the write that the kernel has just tried.
+    pub fn report_write(&self, failed: Option<FailedWrite>) {
+        let word = self.word(CHECKPOINT_COUNT_WORD_INDEX);
+        word.fetch_and(CHECKPOINT_COUNT_MASK, Ordering::AcqRel);
+        word.fetch_or(failed.map_or(0, FailedWrite::to_word), Ordering::AcqRel);
     }
 
     /// Whether the starter requests a checkpoint of this attempt now.

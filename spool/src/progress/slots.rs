@@ -3,9 +3,9 @@
 use super::map::MappedWords;
 use super::work_clock::{WorkSample, last_sample, sample_now};
 use super::{
-    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX,
-    PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX,
-    WORK_TIME_WORD_INDEX, slot_owner_tag,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_MASK, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX,
+    FailedWrite, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX,
+    TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX, slot_owner_tag,
 };
 use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -30,6 +30,7 @@ pub struct SlotProgress {
     pub checkpoints: u64,
     /// Whether the kernel has polled for due checkpoints, and so would notice a request.
     pub polls_for_checkpoints: bool,
+    pub failed_write: Option<FailedWrite>,
 }
 
 impl SlotProgress {
@@ -96,8 +97,9 @@ impl ProgressSlots {
             attempt,
             cells,
             step,
-            checkpoints,
+            checkpoints: checkpoints & CHECKPOINT_COUNT_MASK,
             polls_for_checkpoints: asking != 0,
+            failed_write: FailedWrite::from_word(checkpoints),
         })
     }
 

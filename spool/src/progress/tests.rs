@@ -26,7 +26,8 @@ fn reported_progress_is_read_back() {
             cells: 100,
             step: 9,
             checkpoints: 2,
-            polls_for_checkpoints: false
+            polls_for_checkpoints: false,
+            failed_write: None,
         }
     );
     assert_eq!((slots.read(Rank(0)), slots.read(Rank(2)), slots.read(Rank(3))), (None, None, None));

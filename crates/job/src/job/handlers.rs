@@ -80,6 +80,14 @@ impl Job {
             return;
         }
         self.infer_footprint(subtask, attempt, end);
+        // An attempt that the cluster excuses for its node's disk counts as lost with that node.
+        if end.stopped && end.outcome.is_spool_failure() {
+            if self.gang.is_some() {
+                let node = self.durable.subtasks[subtask.index()].node;
+                return self.abandon_gang(vec![subtask], node, GiveUp::NodeLost, out);
+            }
+            return self.abandon_attempt(subtask, attempt, GiveUp::NodeLost, out);
+        }
         if self.gang.is_some() {
             return self.on_gang_subtask_ended(subtask, end.clone(), out);
         }

@@ -6,12 +6,19 @@ pub enum NodeCheck {
     FileSystem,
     UnkillableProcess,
     DiskSpace,
+    DiskWrite,
     Hardware,
 }
 
 impl NodeCheck {
-    const ALL: [Self; 5] =
-        [Self::Health, Self::FileSystem, Self::UnkillableProcess, Self::DiskSpace, Self::Hardware];
+    const ALL: [Self; 6] = [
+        Self::Health,
+        Self::FileSystem,
+        Self::UnkillableProcess,
+        Self::DiskSpace,
+        Self::DiskWrite,
+        Self::Hardware,
+    ];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -20,6 +27,7 @@ impl NodeCheck {
             Self::FileSystem => "file system",
             Self::UnkillableProcess => "unkillable process",
             Self::DiskSpace => "disk full",
+            Self::DiskWrite => "disk not writable",
             Self::Hardware => "missing hardware",
         }
     }
@@ -38,6 +46,6 @@ impl NodeCheck {
     /// Whether a drain ends when the check passes, also without `health_resume`.
     #[must_use]
     pub fn always_resumes(self) -> bool {
-        matches!(self, Self::DiskSpace | Self::Hardware)
+        matches!(self, Self::DiskSpace | Self::DiskWrite | Self::Hardware)
     }
 }

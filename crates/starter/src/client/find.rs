@@ -65,6 +65,14 @@ pub fn find_starters(jobs: &Path, exec: Option<&DcExecClient>) -> io::Result<Vec
 }
 
 pub fn starter_liveness(dir: &Path) -> io::Result<StarterLiveness> {
+    match read_liveness(dir) {
+        // Nobody can reach a starter in a directory that cannot be read. As a dead one it is killed with its ranks.
+        Err(error) if super::cleanup::is_of_bad_disk(&error) => Ok(StarterLiveness::Dead),
+        found => found,
+    }
+}
+
+fn read_liveness(dir: &Path) -> io::Result<StarterLiveness> {
     let dir = open_dir(dir)?;
     if is_starter_lock_held(&dir)? == Some(true) {
         return Ok(StarterLiveness::Alive);

@@ -108,8 +108,9 @@ pub(super) fn read_cgroup_path(dir: impl AsFd) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
+/// Opens the file only for reading, since its disk may have turned read-only.
 fn open_lock_file(dir: impl AsFd) -> io::Result<Option<File>> {
-    let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
+    let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
     match openat(dir, LOCK_FILE, flags, Mode::empty()) {
         Ok(file) => Ok(Some(File::from(file))),
         Err(Errno::ENOENT) => Ok(None),

@@ -206,6 +206,13 @@ impl Starter {
         let Some(job) = &self.job else { return };
         self.pending.unblock_successor(key, &mut self.table);
         let Some(mut entry) = self.table.remove(key) else { return };
+        if let Some(serve) = &mut self.serve
+            && let Some(outcome) = serve.spool_watch.spool_failure(&entry, job)
+            && let Some(report) = &mut entry.report
+        {
+            report.outcome = outcome;
+            self.control.send_notice(outcome.to_string());
+        }
         self.file_watches.remove(key);
         self.footprints.forget(key);
         let script = if job.is_script() { Some(key) } else { None };

@@ -6,6 +6,7 @@ pub(crate) mod freezer;
 pub(super) mod lease;
 mod listener;
 mod pause;
+mod spool_watch;
 mod startup;
 mod suspension;
 mod watchdog;
@@ -31,6 +32,7 @@ const LATE_READER_WAIT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct ServingState {
     dir: PathBuf,
+    pub spool_watch: spool_watch::SpoolWatch,
     listener: StarterListener,
     lease: StarterLease,
     /// Whether ranks are bound to their CPUs.
@@ -50,6 +52,7 @@ pub(super) struct ServingState {
 impl ServingState {
     fn new(dir: PathBuf, listener: StarterListener, lease: StarterLease, binds_cpus: bool) -> Self {
         Self {
+            spool_watch: spool_watch::SpoolWatch::new(&dir),
             dir,
             listener,
             lease,

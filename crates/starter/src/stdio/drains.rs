@@ -11,7 +11,7 @@ use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use dc_host::process::syscalls::bytes_readable;
 use dc_model::wire::{AttemptLaunch, LINE_BYTES_MAX, OutputFrame};
 use dc_model::{Attempt, LaunchStage, Rank, SubtaskId};
-use dc_spool::result::{ResultStore, ResultWriter};
+use dc_spool::result::{ResultStore, ResultWriteError, ResultWriter};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -294,9 +294,9 @@ impl DrainThread {
             DrainTarget::File(..) | DrainTarget::Descriptor(_) => {
                 drop(target);
                 match copy {
-                    Some(copy) if commits.recv().unwrap_or(false) => copy.commit().map_err(|error| {
-                        result_error(&format!("the result of subtask {subtask}: {error}"), Errno::EIO)
-                    }),
+                    Some(copy) if commits.recv().unwrap_or(false) => {
+                        copy.commit().map_err(|error| unwritten_result(subtask, &error))
+                    }
                     _ => Ok(()),
                 }
             }
@@ -345,7 +345,7 @@ impl DrainThread {
         }
         match target {
             DrainTarget::Result(writer, _) => {
-                return writer.append(bytes).map_err(|error| result_error(&error.to_string(), Errno::EIO));
+                return writer.append(bytes).map_err(|error| unwritten_result(self.subtask, &error));
             }
             DrainTarget::Descriptor(descriptor) => {
                 return write_all(descriptor, bytes).map_err(|errno| OutputStoreError {
@@ -397,7 +397,15 @@ impl DrainThread {
     }
 }
 
-fn result_error(text: &str, errno: Errno) -> OutputStoreError {
+pub(super) fn unwritten_result(subtask: SubtaskId, error: &ResultWriteError) -> OutputStoreError {
+    let errno = match error {
+        ResultWriteError::File(error) => error.errno(),
+        ResultWriteError::Format(_) => None,
+    };
+    result_error(&format!("the result of subtask {subtask}: {error}"), errno.unwrap_or(Errno::EINVAL))
+}
+
+pub(super) fn result_error(text: &str, errno: Errno) -> OutputStoreError {
     OutputStoreError { stage: LaunchStage::Result, errno: errno as i32, text: text.to_owned() }
 }
 
@@ -414,8 +422,5 @@ fn commit_result(
         );
         return Err(result_error(&text, Errno::EEXIST));
     }
-    let finished = writer.finish();
-    finished
-        .map(drop)
-        .map_err(|error| result_error(&format!("the result of subtask {subtask}: {error}"), Errno::EIO))
+    writer.finish().map(drop).map_err(|error| unwritten_result(subtask, &error))
 }

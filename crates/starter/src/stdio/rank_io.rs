@@ -111,9 +111,9 @@ impl RankIo {
                 control.send_notice(text);
                 ProcessLaunchError { stage: LaunchStage::Files, errno: errno as i32 }
             }
-            StdioSetupError::Result(text) => {
+            StdioSetupError::Result(OutputStoreError { stage, errno, text }) => {
                 control.send_notice(text);
-                ProcessLaunchError { stage: LaunchStage::Result, errno: Errno::EIO as i32 }
+                ProcessLaunchError { stage, errno }
             }
         })
     }

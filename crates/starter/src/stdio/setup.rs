@@ -1,7 +1,7 @@
 //! Sets up a rank's stdin, stdout and stderr before its launch: pipes, files or /dev/null.
 
 use super::copy::OutputCopy;
-use super::drains::{DrainTarget, OutputDrains};
+use super::drains::{DrainTarget, OutputDrains, OutputStoreError, result_error, unwritten_result};
 use super::files::{DirectOutputFile, OpenedOutput, StreamFileError};
 use super::pipes::{OutputPipes, StreamKey};
 use super::stdin_feeds::StdinFeeds;
@@ -49,7 +49,7 @@ impl RankStdio {
 pub(super) enum StdioSetupError {
     Pipes(Errno),
     File(StreamFileError),
-    Result(String),
+    Result(OutputStoreError),
 }
 
 impl From<Errno> for StdioSetupError {
@@ -152,13 +152,15 @@ pub(super) fn open_streams(
 }
 
 fn result_store(job: &StarterJob) -> Result<ResultStore, StdioSetupError> {
-    let no_place = || StdioSetupError::Result("the job's directory for results is not available".to_owned());
+    let no_place = || {
+        StdioSetupError::Result(result_error("the job's directory for results is not available", Errno::EIO))
+    };
     job.results.clone().ok_or_else(no_place)
 }
 
 fn result_drain_target(job: &StarterJob, launch: &AttemptLaunch) -> Result<DrainTarget, StdioSetupError> {
     let results = result_store(job)?;
     let writer = results.writer(launch.subtask, launch.attempt, Dtype::U1, Layout::Bytes, 1);
-    let writer = writer.map_err(|error| StdioSetupError::Result(error.to_string()))?;
+    let writer = writer.map_err(|error| StdioSetupError::Result(unwritten_result(launch.subtask, &error)))?;
     Ok(DrainTarget::Result(writer, results))
 }

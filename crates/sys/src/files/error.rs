@@ -138,6 +138,12 @@ impl FileError {
         matches!(self.errno(), Some(Errno::ENOSPC | Errno::EDQUOT))
     }
 
+    /// The errno, if the cause is a disk that is full, read-only or broken.
+    #[must_use]
+    pub fn disk_fault(&self) -> Option<Errno> {
+        self.errno().filter(|errno| super::is_disk_fault(*errno))
+    }
+
     /// A remedy for the user, where one is known.
     fn remedy(&self) -> Option<&'static str> {
         Some(match self.errno()? {

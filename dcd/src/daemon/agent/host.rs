@@ -107,6 +107,10 @@ pub trait AgentHost {
     fn on_unkillable(&mut self, _job: JobUuid, _text: String, _since_ns: u64, _now: u64) -> bool {
         false
     }
+    /// Called before a failure is reported that the node's disk may have caused. Returns the message that drains the node.
+    fn check_disks(&mut self, _now: u64) -> Option<FromNode> {
+        None
+    }
     fn awaits_health_check(&self) -> bool {
         false
     }

@@ -136,7 +136,11 @@ impl<H: AgentHost> NodeAgent<H> {
     /// Passes orders that the [`AgentHost`] no longer holds back on to the job's starter.
     pub fn forward_orders(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(open) = self.reopen.get_mut(&uuid) {
-            return open.orders.extend(orders);
+            open.orders.extend(orders);
+            for end in super::orders::withdraw_stopped_launches(&mut open.orders) {
+                self.report(host, uuid, &end, now);
+            }
+            return;
         }
         let allowed = self.allowed_cpus.clone();
         if !self.with_job(host, uuid, now, |job, actions| job.on_orders(orders, &allowed, actions)) {
@@ -231,6 +235,11 @@ impl<H: AgentHost> NodeAgent<H> {
                 }
                 NodeJobAction::Log(line) => {
                     warn!(job = %crate::data::job_label(uuid), "{}", escape_controls(&line))
+                }
+                NodeJobAction::CheckDisks => {
+                    if let Some(drain) = host.check_disks(now) {
+                        self.send_if_accepted(host, &drain, now);
+                    }
                 }
                 NodeJobAction::CountSuccess => self.subtasks_done += 1,
                 NodeJobAction::AttemptEnded(report) => host.on_attempt_ended(uuid, &report),

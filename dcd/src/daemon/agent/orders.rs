@@ -3,9 +3,11 @@
 
 use dc_model::codec::DecodeError;
 use dc_model::wire::FromStarter;
-use dc_model::wire::{AttemptLaunch, FrameBuffer, StarterHello, ToStarter};
+use dc_model::wire::{
+    AttemptLaunch, FileFootprint, FrameBuffer, KILL_IF_NOTHING_WRITTEN, StarterHello, ToStarter,
+};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, SubtaskId};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
 /// Why dcsched's order for a starter is invalid.
@@ -72,6 +74,43 @@ pub fn stops_of_unsent_launches(orders: &[ToStarter]) -> Vec<ToStarter> {
         }
     }
     stops
+}
+
+/// Removes the launches that are to stop from orders that wait for a starter, which a bad disk may keep from ever
+/// starting. Returns the reports of their ends. A gang is withdrawn as a whole.
+pub fn withdraw_stopped_launches(orders: &mut Vec<ToStarter>) -> Vec<FromStarter> {
+    let mut signals = BTreeMap::new();
+    for stop in stops_of_unsent_launches(orders) {
+        if let ToStarter::Stop { subtask, attempt, signal } = stop
+            && signal != KILL_IF_NOTHING_WRITTEN
+        {
+            signals.insert((subtask, attempt), signal);
+        }
+    }
+    let mut ends = Vec::new();
+    if signals.is_empty() {
+        return ends;
+    }
+    orders.retain(|order| {
+        let key = |launch: &AttemptLaunch| (launch.subtask, launch.attempt);
+        let attempts = match order {
+            ToStarter::Launch(launch) => vec![key(launch)],
+            ToStarter::Gang(gang) => gang.ranks.iter().flatten().map(key).collect(),
+            ToStarter::Stop { subtask, attempt, .. } => return !signals.contains_key(&(*subtask, *attempt)),
+            _ => return true,
+        };
+        let Some(&signal) = attempts.iter().find_map(|attempt| signals.get(attempt)) else { return true };
+        for attempt in attempts {
+            let mut end = end_report(attempt, Outcome::Signalled(signal), true);
+            if let FromStarter::Ended { ran_ns, usage, .. } = &mut end {
+                *ran_ns = 0;
+                usage.footprint = FileFootprint::NoFiles;
+            }
+            ends.push(end);
+        }
+        false
+    });
+    ends
 }
 
 /// The first launch in an order that names CPUs which ranks may not use on this node.

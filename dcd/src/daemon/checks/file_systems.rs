@@ -1,24 +1,26 @@
-//! Finds file systems that hang or are full. Each probe has a thread, which may never return; a path is not probed again
+//! Finds file systems that hang, are full or take no writes. Each probe has a thread, which may never return; a path is not probed again
 //! until it has.
 
 use crate::daemon::NodeSettings;
 use dc_model::cluster::NodeCheck;
-use dc_spool::layout::FILE_MODE;
-use dc_sys::files::{OpenDir, escaped};
+use dc_sys::files::{call_within, escaped, is_disk_fault, probe_disk};
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-/// A full disk is probed this often, in ns.
-const FULL_DISK_INTERVAL_NS: u64 = 1_000_000_000;
+/// A disk that is full or takes no writes is probed this often, in ns.
+const BAD_DISK_INTERVAL_NS: u64 = 1_000_000_000;
+/// How long the event loop waits for the probes that a job's failure has caused.
+const URGENT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// After such a probe has taken too long, the loop waits for none for this long, in ns.
+const SLOW_DISK_PAUSE_NS: u64 = 10_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum ProbeKind {
-    /// dcd writes there. A frozen file system answers everything but a write.
+    /// dcd or jobs write there. A frozen file system answers everything but a write.
     Write,
-    /// It must have room, but dcd may not write there.
-    Room,
     /// It must answer, and may be missing.
     Answer,
     /// It must exist and answer.
@@ -34,25 +36,23 @@ pub struct FileSystemProbeResult(FileSystemProbe, Result<(), Errno>);
 impl FileSystemProbe {
     pub fn run(self) -> FileSystemProbeResult {
         let Self(path, kind) = &self;
-        // A network file system has no cache for this call.
+        // A network file system has no cache for statvfs.
         let result = match (kind, statvfs(path)) {
             (ProbeKind::Answer, _) | (ProbeKind::Mount, Ok(_) | Err(Errno::EACCES)) => Ok(()),
             (_, Err(errno)) => Err(errno),
-            (ProbeKind::Room, Ok(it)) if it.blocks() > 0 && it.blocks_available() == 0 => Err(Errno::ENOSPC),
-            (ProbeKind::Room, Ok(_)) => Ok(()),
-            (ProbeKind::Write, Ok(_)) => write_byte(path),
+            (ProbeKind::Write, Ok(_)) => probe_disk(path),
         };
         FileSystemProbeResult(self, result)
     }
 }
 
-/// Writes to a file that is never committed. A shortage of descriptors or memory is not the file system's fault.
-fn write_byte(dir: &Path) -> Result<(), Errno> {
-    let written = OpenDir::open(dir).and_then(|dir| dir.new_file(FILE_MODE)?.append(b"\n"));
-    let errno = written.err().and_then(|error| error.errno());
-    errno
-        .filter(|it| matches!(it, Errno::ENOSPC | Errno::EDQUOT | Errno::EROFS | Errno::EIO))
-        .map_or(Ok(()), Err)
+/// The reason for which an error of the state directory or the spool drains the node.
+pub fn disk_failure(path: &Path, errno: Errno) -> (NodeCheck, String) {
+    let path = escaped(path);
+    match errno {
+        Errno::ENOSPC | Errno::EDQUOT => (NodeCheck::DiskSpace, format!("no room in {path}")),
+        _ => (NodeCheck::DiskWrite, format!("{path}: {}", errno.desc())),
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,16 +70,16 @@ struct ProbedPath {
 }
 
 impl ProbedPath {
-    fn is_full(&self) -> bool {
-        matches!(self.result, Some(Err(Errno::ENOSPC | Errno::EDQUOT)))
+    fn has_disk_fault(&self) -> bool {
+        matches!(self.result, Some(Err(errno)) if is_disk_fault(errno))
     }
 
     fn deadline_ns(&self, interval_ns: u64, timeout_ns: u64) -> Option<u64> {
         match self.state {
             ProbeState::Running { since_ns } => Some(since_ns + timeout_ns),
             ProbeState::Hung => None,
-            ProbeState::Ended { at_ns } if self.is_full() => {
-                Some(at_ns + interval_ns.min(FULL_DISK_INTERVAL_NS))
+            ProbeState::Ended { at_ns } if self.has_disk_fault() => {
+                Some(at_ns + interval_ns.min(BAD_DISK_INTERVAL_NS))
             }
             ProbeState::Ended { at_ns } => Some(at_ns + interval_ns),
         }
@@ -91,13 +91,13 @@ pub struct FileSystemProbes {
     paths: BTreeMap<FileSystemProbe, ProbedPath>,
     /// The mounts of dc.toml that `paths` has.
     mounts: Option<Vec<PathBuf>>,
+    slow_until_ns: Option<u64>,
 }
 
 fn configured_probes(settings: &NodeSettings) -> Vec<FileSystemProbe> {
-    let jobs = if settings.exec.is_some() { ProbeKind::Room } else { ProbeKind::Write };
     let own = [
         (&settings.state_dir, ProbeKind::Write),
-        (&settings.jobs_dir, jobs),
+        (&settings.jobs_dir, ProbeKind::Write),
         (&settings.tmp_dir, ProbeKind::Answer),
     ];
     let all = own.into_iter().chain(settings.hooks.mounts.iter().map(|it| (it, ProbeKind::Mount)));
@@ -151,6 +151,26 @@ impl FileSystemProbes {
         path.state = ProbeState::Ended { at_ns: now };
     }
 
+    /// Probes the disks that have passed so far, and waits briefly for the results. Returns the first failure.
+    pub fn probe_disks_now(&mut self, now: u64) -> Option<(NodeCheck, String)> {
+        for (probe, path) in self.paths.iter_mut().filter(|(probe, _)| probe.1 == ProbeKind::Write) {
+            let is_slow = matches!(self.slow_until_ns, Some(until) if now < until);
+            if path.result == Some(Ok(())) && !is_slow {
+                let dir = probe.0.clone();
+                match call_within(URGENT_PROBE_TIMEOUT, move || probe_disk(&dir)) {
+                    Some(result) => path.result = Some(result),
+                    None => self.slow_until_ns = Some(now + SLOW_DISK_PAUSE_NS),
+                }
+            }
+            if let Some(Err(errno)) = path.result
+                && is_disk_fault(errno)
+            {
+                return Some(disk_failure(&probe.0, errno));
+            }
+        }
+        None
+    }
+
     pub fn lacks_first_result(&self) -> bool {
         self.paths.values().any(|it| it.result.is_none())
     }
@@ -160,12 +180,11 @@ impl FileSystemProbes {
     }
 
     pub fn failures(&self) -> impl Iterator<Item = (NodeCheck, String)> {
-        self.paths.iter().filter_map(|(FileSystemProbe(path, _), probed)| {
-            let (errno, path) = (probed.result?.err()?, escaped(path));
-            Some(match errno {
-                _ if probed.is_full() => (NodeCheck::DiskSpace, format!("no room in {path}")),
-                Errno::ETIMEDOUT => (NodeCheck::FileSystem, format!("{path} does not answer")),
-                errno => (NodeCheck::FileSystem, format!("{path}: {}", errno.desc())),
+        self.paths.iter().filter_map(|(FileSystemProbe(path, kind), probed)| {
+            Some(match probed.result?.err()? {
+                errno if *kind == ProbeKind::Write && is_disk_fault(errno) => disk_failure(path, errno),
+                Errno::ETIMEDOUT => (NodeCheck::FileSystem, format!("{} does not answer", escaped(path))),
+                errno => (NodeCheck::FileSystem, format!("{}: {}", escaped(path), errno.desc())),
             })
         })
     }

@@ -3,7 +3,7 @@
 mod file_systems;
 mod unkillable;
 
-pub use file_systems::FileSystemProbeResult;
+pub use file_systems::{FileSystemProbeResult, disk_failure};
 
 use super::{NodeDaemon, WorkerMessage};
 use dc_model::cluster::{FromNode, NodeCheck};
@@ -52,6 +52,14 @@ impl NodeChecks {
 
     pub fn on_probed(&mut self, result: FileSystemProbeResult, now: u64) {
         self.file_systems.on_probed(result, now);
+    }
+
+    /// Probes the disks after a failure that they may have caused. Returns the message that drains the node.
+    pub fn check_disks(&mut self, now: u64) -> Option<FromNode> {
+        // This message, or a prolog's failure, may drain the node for a fault that is over before the next round.
+        self.reported_pass = None;
+        let (check, detail) = self.file_systems.probe_disks_now(now)?;
+        Some(FromNode::Unhealthy { reason: check.drain_reason(&detail) })
     }
 }
 

@@ -3,7 +3,8 @@
 
 use super::HookCommand;
 use dc_spool::layout::FILE_MODE;
-use dc_sys::files::escaped;
+use dc_sys::files::{escaped, is_disk_fault};
+use nix::errno::Errno;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -33,13 +34,19 @@ pub fn run_once(hook: Option<&HookCommand>, result_file: &Path) -> Result<(), St
 }
 
 fn try_run_once(hook: Option<&HookCommand>, result_file: &Path) -> io::Result<String> {
-    let mut file = File::options()
-        .read(true)
-        .write(true)
-        .create(true)
-        .mode(FILE_MODE)
-        .truncate(false)
-        .open(result_file)?;
+    let opened =
+        File::options().read(true).write(true).create(true).mode(FILE_MODE).truncate(false).open(result_file);
+    let mut file = match (opened, hook) {
+        // An epilog has to clean up whatever the disk does, and to run twice is the smaller harm.
+        (Err(error), Some(hook)) if matches!(error.raw_os_error(), Some(errno) if is_disk_fault(Errno::from_raw(errno))) =>
+        {
+            return match std::fs::read_to_string(result_file) {
+                Ok(result) if !result.is_empty() => Ok(result),
+                _ => Ok(hook.run().err().unwrap_or(SUCCESS_LINE.to_owned())),
+            };
+        }
+        (opened, _) => opened?,
+    };
     file.lock()?;
     let mut result = String::new();
     if file.read_to_string(&mut result)? > 0 {

@@ -78,6 +78,13 @@ impl OccupancyFiles {
         file.commit_unsynced(record.occupancy.number.to_string())
     }
 
+    /// Why a job's prolog fails if its record cannot be saved. A drain for a bad disk ends by itself.
+    pub fn drain_reason(&self, error: &FileError, job: impl std::fmt::Display) -> String {
+        let Some(errno) = error.disk_fault() else { return format!("prolog of job {job}: {error}") };
+        let (check, detail) = crate::daemon::checks::disk_failure(&self.state_dir, errno);
+        check.drain_reason(&detail)
+    }
+
     /// Makes a record durable, so that its epilog runs also after a power cut.
     pub fn sync(&self, number: u64) -> Result<(), String> {
         let sync = |path: &PathBuf| {

@@ -117,6 +117,11 @@ impl NodeDaemon {
             entry.failure = reason;
         }
         let mut state = entry.state();
+        if !state.failure.is_empty()
+            && let Some(drain) = self.system.checks.check_disks(now)
+        {
+            self.agent.send_if_accepted(&mut self.system, &drain, now);
+        }
         if was_prolog {
             // The scheduler learns from this phase that the prolog has ended, also if it has ordered the end since.
             state.phase = OccupancyPhase::Running;

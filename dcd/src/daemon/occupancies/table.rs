@@ -118,8 +118,10 @@ impl NodeOccupancies {
             return self.save(number);
         }
         let earlier_epilogs = self.earlier_epilogs(new, has_several_users);
-        let saved = self.files.save(&record);
-        let failure = saved.err().map(|why| format!("prolog of job {}: {why}", new.job)).unwrap_or_default();
+        let failure = match self.files.save(&record) {
+            Ok(()) => String::new(),
+            Err(error) => self.files.drain_reason(&error, new.job),
+        };
         self.entries
             .insert(number, NodeOccupancy { earlier_epilogs, failure, ..NodeOccupancy::new(record, 0) });
     }

@@ -1,6 +1,7 @@
 //! dcrun on a cluster: nodes, faults, load, host files and the relay.
 
 mod back_ends;
+mod bad_disks;
 mod basics;
 mod continued_jobs;
 mod effects;

@@ -6,6 +6,7 @@ use crate::daemon::job_setup::escaped;
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
+use nix::errno::Errno;
 use std::path::PathBuf;
 
 const KILLED: Outcome = Outcome::Signalled(nix::libc::SIGKILL as u8);
@@ -110,7 +111,18 @@ impl<C: StarterChannel> NodeJob<C> {
                 }
             }
             Err(why) => {
-                actions.push(NodeJobAction::Log(format!("cannot clean up after the job's starter: {why}")));
+                if self.cleanup_failure.as_ref() != Some(&why) {
+                    // Processes that hang in a frozen file system have SIGKILL pending, and will do nothing more.
+                    if why.contains(Errno::ETIMEDOUT.desc()) {
+                        for end in self.with_ends_of_killed(Vec::new()) {
+                            self.send_report(0, &end, actions);
+                        }
+                    }
+                    actions
+                        .push(NodeJobAction::Log(format!("cannot clean up after the job's starter: {why}")));
+                    actions.push(NodeJobAction::CheckDisks);
+                    self.cleanup_failure = Some(why);
+                }
                 self.state =
                     NodeJobState::CleanupFailed { retry_at_ns: now_ns.saturating_add(CLEANUP_RETRY_NS) };
             }

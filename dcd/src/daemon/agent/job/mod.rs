@@ -49,6 +49,8 @@ pub enum NodeJobAction {
     /// A part of the MPI fence in which a gang agrees on a safe checkpoint set. It may have to wait until those
     /// checkpoints are copied.
     SetPart(dc_model::wire::MpiFence),
+    /// Drain the node if its disk is bad. The report of a failure follows, which dcsched then blames on the node.
+    CheckDisks,
     /// A line for the log.
     Log(String),
     /// One more subtask has succeeded.
@@ -143,6 +145,8 @@ pub struct NodeJob<C> {
     terms: Option<LeaseTerms>,
     /// A client command was attached to the job's standard streams and has disconnected.
     had_reader: bool,
+    /// Why the last cleanup has failed, so that a disk that stays read-only is logged once.
+    cleanup_failure: Option<String>,
 }
 
 impl<C: StarterChannel> NodeJob<C> {
@@ -229,6 +233,7 @@ impl<C: StarterChannel> NodeJob<C> {
             reconciled_by: None,
             terms: None,
             had_reader: false,
+            cleanup_failure: None,
         }
     }
 

@@ -27,6 +27,7 @@ impl<C: StarterChannel> NodeJob<C> {
             Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
                 self.state = NodeJobState::Gone;
                 actions.push(NodeJobAction::Log(format!("cannot set up the job: {why}")));
+                actions.push(NodeJobAction::CheckDisks);
                 actions.push(NodeJobAction::SendToScheduler(FromNode::CannotOpen {
                     job: self.uuid,
                     why: truncate_for_message(why),

@@ -42,6 +42,11 @@ impl<C: StarterChannel> NodeJob<C> {
                 NodeJobState::Cleaning | NodeJobState::CleanupFailed { .. } | NodeJobState::Gone => {}
             }
         }
+        if let NodeJobState::Opening(pending) = &mut self.state {
+            for end in orders::withdraw_stopped_launches(&mut pending.orders) {
+                self.send_report(0, &end, actions);
+            }
+        }
         if let NodeJobState::Serving { control } = &self.state
             && control.waiting_bytes() > STARTER_SEND_QUEUE_BYTES_MAX
         {
@@ -241,6 +246,9 @@ impl<C: StarterChannel> NodeJob<C> {
                 self.running.remove(&(*subtask, *attempt));
                 self.input_requests.remove(&(*subtask, *attempt));
                 self.progress_tracker.remove(*subtask, *attempt);
+                if outcome.is_spool_failure() {
+                    actions.push(NodeJobAction::CheckDisks);
+                }
                 if is_new && *outcome == Outcome::Exited(0) {
                     actions.push(NodeJobAction::CountSuccess);
                 }

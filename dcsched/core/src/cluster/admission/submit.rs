@@ -3,6 +3,7 @@
 use super::admit;
 use crate::cluster::allocations::NodePools;
 use crate::cluster::jobs::{ended, gather};
+use crate::cluster::nodes::spool_failure::stop_if_out_of_spools;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
 use crate::cluster::state::entries::JobEntry;
@@ -12,8 +13,8 @@ use crate::cluster::{
     Tables, Target,
 };
 use dc_job::job::{Job, JobEvent, JobPhase};
-use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::script_run::DoneStep;
+use dc_model::cluster::{ClusterRecord, NodeCheck};
 use dc_model::{JobUuid, StopReason, SubtaskId, Tick, exit};
 
 /// Ends the merge of a job that is being stopped, if no client is doing that merge.
@@ -58,9 +59,14 @@ pub(crate) fn on_drain(
     if record.drain_reason.as_ref() == new_reason {
         return Vec::new();
     }
+    let is_full = drain && NodeCheck::of_drain_reason(&reason) == Some(NodeCheck::DiskSpace);
     tables.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
     tables.pass.request_pass();
-    vec![Request::UpdateNode(node)]
+    let mut requests = vec![Request::UpdateNode(node)];
+    if is_full {
+        requests.extend(tables.jobs.ids().filter_map(|id| stop_if_out_of_spools(tables, id)));
+    }
+    requests
 }
 
 /// What a submitted gather needs in order to start.

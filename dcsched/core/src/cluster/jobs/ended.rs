@@ -54,7 +54,12 @@ pub(super) fn record_job_end(
         resume::keep_unmerged_results(tables, id, out);
     } else {
         reason = failure_reason_of(tables, id, status).chars().take(REASON_CHARS_MAX).collect();
-        resume::keep_files_for_resume(tables, id, out);
+        // Files that fill the spools would keep the nodes drained for all users, and for the job's own resume.
+        let has_filled_spool =
+            matches!(tables.jobs.live(id), Some(live) if live.faults().spool_failures.has_filled_spool);
+        if !has_filled_spool || status != exit::DC_ERROR {
+            resume::keep_files_for_resume(tables, id, out);
+        }
     }
     tables.commit_record(ClusterRecord::JobOver { job: id, at: now, reason, state }, out);
 }

@@ -13,4 +13,5 @@ pub(super) mod reconcile;
 mod registration;
 mod report;
 mod restart;
+pub(super) mod spool_failure;
 pub(super) mod start_failure;

@@ -2,7 +2,7 @@
 
 use super::attempt_end::AttemptEnd;
 use crate::cluster::jobs::step_failure;
-use crate::cluster::nodes::{reconcile, start_failure};
+use crate::cluster::nodes::{reconcile, spool_failure, start_failure};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 
 use crate::cluster::preemption::{claims, preemptor};
@@ -177,6 +177,10 @@ impl Cluster {
                 if !stopped && has_incidents && !others_save {
                     end.stopped = end.counts_as_stop(&self.tables);
                 }
+                let lacks_spool = is_heard && outcome.is_spool_failure();
+                if lacks_spool {
+                    end.stopped |= spool_failure::excuse_attempt(&mut self.tables, &end);
+                }
                 end.settle_outcome(&mut self.tables, now, is_heard, out);
 
                 if let Some(live) = self.tables.jobs.live_mut(id) {
@@ -192,8 +196,14 @@ impl Cluster {
                 }
                 let ended = end.job_events(checkpoint, progress_cells, result);
                 let yields = yield_event(&self.tables, id, node);
-                self.step_job_with_events(now, id, ended.chain([yields]), out);
+                let withdrawn =
+                    if lacks_spool { Some(self.tables.nodes().node_usability_event(id, node)) } else { None };
+                self.step_job_with_events(now, id, withdrawn.into_iter().chain(ended).chain([yields]), out);
                 self.reported_end = None;
+                if lacks_spool && end.stopped {
+                    let stop = spool_failure::on_node_unusable(&mut self.tables, id, node, out);
+                    self.perform(now, stop, out);
+                }
                 let requests = reconcile::on_end_reported(&mut self.tables, node, id, (subtask, attempt));
                 self.perform(now, requests, out);
             }

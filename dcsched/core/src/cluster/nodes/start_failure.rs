@@ -3,7 +3,6 @@
 
 use super::attempt_end::AttemptEnd;
 use crate::cluster::admission::submit;
-use crate::cluster::allocations::allocation;
 use crate::cluster::preemption::preemptor;
 use crate::cluster::request::Request;
 use crate::cluster::shape::ShapeDemand;
@@ -299,10 +298,7 @@ impl Cluster {
             self.step_job_with_events(now, id, events, out);
         }
         self.lose_starter(now, id, node, out);
-        if let Some(script) = self.tables.jobs().outer_job(id)
-            && !self.tables.nodes().is_node_in_service(node)
-        {
-            allocation::request_replacement_node(&mut self.tables, script, node, out);
-        }
+        let stop = super::spool_failure::on_node_unusable(&mut self.tables, id, node, out);
+        self.perform(now, stop, out);
     }
 }

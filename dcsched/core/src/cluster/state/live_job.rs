@@ -2,6 +2,7 @@
 
 use super::node_shares::JobNodeShares;
 use crate::cluster::NodeId;
+use crate::cluster::nodes::spool_failure::SpoolFailures;
 use dc_job::grant_window::GrantWindow;
 use dc_job::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
 use dc_model::cluster::node::NodeIncarnation;
@@ -41,6 +42,7 @@ pub(crate) struct JobNodeFaults {
     /// Nodes on which the job failed to start but that are not yet proven bad, with the subtask that failed there;
     /// `None` for the whole job.
     pub suspect_nodes: BTreeMap<NodeId, Option<SubtaskId>>,
+    pub spool_failures: SpoolFailures,
     /// The last notice from a node about the job, for users.
     pub last_notice: String,
     /// The reason to report should the job fail: why a rank could not be launched.
@@ -118,6 +120,7 @@ impl LiveJob {
             leftover_dir_nodes: BTreeSet::new(),
             refused_by: BTreeMap::new(),
             suspect_nodes: BTreeMap::new(),
+            spool_failures: SpoolFailures::NONE,
             last_notice: String::new(),
             failure_reason: String::new(),
             memory_retries: BTreeMap::new(),

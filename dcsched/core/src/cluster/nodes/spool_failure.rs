@@ -1,0 +1,96 @@
+//! Attempts that fail because their node's spool is full or cannot be written. They count as lost with that node, unless
+//! the job needs more room than any node has. docs/design/node-states.md has the table.
+
+use super::attempt_end::AttemptEnd;
+use crate::cluster::allocations::allocation;
+use crate::cluster::request::Request;
+use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables};
+use dc_model::{Attempt, Outcome, StopReason, SubtaskId};
+use std::collections::BTreeMap;
+
+/// How often a subtask is repeated after a node has drained itself. Even then the job may be the cause.
+const NODE_FAILURES_MAX: u32 = 8;
+/// How often it is repeated if the node finds its disk sound, or the job's own files have filled it.
+const DOUBTFUL_FAILURES_MAX: u32 = 3;
+
+/// What has happened to a job for lack of a spool.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct SpoolFailures {
+    /// A gang has one entry, under its first subtask.
+    by_subtask: BTreeMap<SubtaskId, FailureCounts>,
+    /// Whether the job's own files have filled a spool. No node would make room for it by itself.
+    pub has_filled_spool: bool,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct FailureCounts {
+    last_attempt: Option<Attempt>,
+    of_nodes: u32,
+    doubtful: u32,
+}
+
+impl SpoolFailures {
+    pub const NONE: Self = Self { by_subtask: BTreeMap::new(), has_filled_spool: false };
+}
+
+/// Counts an attempt's spool failure, and keeps its job off that node. Returns whether the attempt is excused. A node
+/// that finds its disk bad has drained itself before it reports the attempt.
+pub(super) fn excuse_attempt(tables: &mut Tables, end: &AttemptEnd) -> bool {
+    let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
+    let is_drained = !tables.nodes().is_node_in_service(node);
+    let is_of_node = is_drained && outcome != Outcome::SPOOL_FILLED;
+    // The script of a step would be requeued, and its next step would begin a new count.
+    if tables.jobs().decoded_kind(id) == Some(JobKind::Step) {
+        return is_of_node;
+    }
+    let has_other_nodes = tables.placement().has_enough_other_nodes(id, |other| other != node);
+    let counted = if tables.jobs().is_decoded_gang(id) { SubtaskId(0) } else { subtask };
+    let Some(live_node) = tables.nodes.live(node) else { return false };
+    let Some(live) = tables.jobs.require_live_mut(id) else { return false };
+    let faults = live.faults_mut();
+    // Only a resume ends this, so a job that has no other node must not wait for one of a node in service.
+    if is_drained || has_other_nodes {
+        faults.refused_by.insert(node, (live_node.incarnation, outcome.to_string()));
+    }
+    let failures = &mut faults.spool_failures;
+    failures.has_filled_spool |= outcome == Outcome::SPOOL_FILLED;
+    let counts = failures.by_subtask.entry(counted).or_default();
+    if counts.last_attempt.replace(attempt) != Some(attempt) {
+        if is_of_node {
+            counts.of_nodes += 1;
+        } else {
+            counts.doubtful += 1;
+        }
+    }
+    counts.of_nodes <= NODE_FAILURES_MAX
+        && counts.doubtful <= DOUBTFUL_FAILURES_MAX
+        && (has_other_nodes || !failures.has_filled_spool)
+}
+
+/// Call when a job has lost the use of a node by its refusal or its spool. A job in a script gets another node for one
+/// that is drained.
+pub(super) fn on_node_unusable(
+    tables: &mut Tables,
+    id: JobId,
+    node: NodeId,
+    out: &mut Vec<ClusterAction>,
+) -> Option<Request> {
+    if let Some(script) = tables.jobs().outer_job(id)
+        && !tables.nodes().is_node_in_service(node)
+    {
+        allocation::request_replacement_node(tables, script, node, out);
+    }
+    tables.pass.request_pass();
+    stop_if_out_of_spools(tables, id)
+}
+
+/// Stops a job that has filled a spool, has work that waits, and has no node left. It would wait for ever.
+pub(crate) fn stop_if_out_of_spools(tables: &Tables, id: JobId) -> Option<Request> {
+    let live = tables.jobs.live(id).filter(|live| live.faults().spool_failures.has_filled_spool)?;
+    let job = live.job.as_ref()?;
+    let has_waiting_work = job.unfinished_count() > job.all_running().len();
+    if !has_waiting_work || tables.placement().has_enough_other_nodes(id, |_| true) {
+        return None;
+    }
+    Some(Request::StopJob { job: id, reason: StopReason::Error, why: Outcome::SPOOL_FILLED.to_string() })
+}
