@@ -28,6 +28,9 @@ const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lowest expected speed of copying a job's files to its starter: extends the time until the first lease.
 const FILE_BYTES_PER_SECOND: u64 = 16 << 20;
 
+/// How the error of a cleanup ends if the starter still holds its lock.
+pub const STARTER_STAYS: &str = "its starter does not exit";
+
 /// How often at most to check whether an exiting starter has ended; the interval is the next constant.
 const EXIT_POLLS_MAX: u32 = 20;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -287,7 +290,7 @@ pub fn clean_up_after_starter(params: &StarterCleanup, numbers_dir: &Path) -> Re
             life = params.job_dir.clean_up(params.by_force).map_err(describe)?;
         }
         if life == StarterLiveness::Alive {
-            return Err(format!("{}: its starter does not exit", escaped(path)));
+            return Err(format!("{}: {STARTER_STAYS}", escaped(path)));
         }
     }
     if let Err(error) = params.job_dir.clear_private_dirs() {

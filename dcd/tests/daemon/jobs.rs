@@ -211,6 +211,7 @@ fn full_disk_is_reported_and_leaves_no_files() {
     std::fs::write(jobs.join("filler"), vec![0; (8 << 20) - (40 << 10)]).unwrap();
     let job = NodeTestJob::quiet(tmp.path());
     session.open(&job);
+    assert!(matches!(session.next(), FromNode::Unhealthy { reason } if reason.starts_with("disk full")));
     let why = match session.next() {
         FromNode::CannotOpen { why, .. } => why,
         other => panic!("{other:?}"),

@@ -59,7 +59,11 @@ impl NodeChecks {
         // This message, or a prolog's failure, may drain the node for a fault that is over before the next round.
         self.reported_pass = None;
         let (check, detail) = self.file_systems.probe_disks_now(now)?;
-        Some(FromNode::Unhealthy { reason: check.drain_reason(&detail) })
+        let reason = check.drain_reason(&detail);
+        if self.reported.insert(check, now + ROUND_INTERVAL_NS_MAX).is_none() {
+            warn!("{reason}");
+        }
+        Some(FromNode::Unhealthy { reason })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{CLEANUP_RETRY_NS, JobCloseRequest, NodeJob, NodeJobAction, NodeJobState};
 use crate::daemon::agent::{StarterChannel, StarterCleanup, orders};
-use crate::daemon::job_setup::escaped;
+use crate::daemon::job_setup::{STARTER_STAYS, escaped};
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
@@ -113,7 +113,7 @@ impl<C: StarterChannel> NodeJob<C> {
             Err(why) => {
                 if self.cleanup_failure.as_ref() != Some(&why) {
                     // Processes that hang in a frozen file system have SIGKILL pending, and will do nothing more.
-                    if why.contains(Errno::ETIMEDOUT.desc()) {
+                    if why.contains(Errno::ETIMEDOUT.desc()) || why.ends_with(STARTER_STAYS) {
                         for end in self.with_ends_of_killed(Vec::new()) {
                             self.send_report(0, &end, actions);
                         }
