@@ -80,6 +80,10 @@ fn numbers(count: usize) -> String {
     (0..count).map(|number| format!("{number}\n")).collect()
 }
 
+fn write_rows(cluster: &TestCluster, count: usize) {
+    write(cluster, "rows", &numbers(count).replace('\n', " 1\n"));
+}
+
 #[track_caller]
 fn wait_for_lines(cluster: &TestCluster, name: &str, count: usize) {
     until(name, || (read(cluster, name).lines().count() >= count).then_some(()));
@@ -95,7 +99,7 @@ fn sweeps_arrays_and_mpi_jobs_outlive_random_disk_faults() {
     let mpi = || cluster.command(0, "dcrun").args("-n 2 -N 2").arg(&ring);
     let total = |stdout: &str| stdout.lines().rfind(|line| line.contains("total")).unwrap().to_owned();
     let undisturbed = total(&mpi().run().assert_status(0).stdout);
-    write(&cluster, "rows", &numbers(ROWS));
+    write_rows(&cluster, ROWS);
     let rounds = 2 * rounds();
     for round in 0..rounds {
         let (ticks, merged, done) =
@@ -119,12 +123,11 @@ fn sweeps_arrays_and_mpi_jobs_outlive_random_disk_faults() {
         for _ in 0..2 {
             let fault = [DiskFault::Full, DiskFault::ReadOnly][random.below(2) as usize];
             let node = NODES[random.below(2) as usize];
-            moment += random.below(ROWS as u64 / 2) as usize;
+            moment += random.below(ROWS as u64) as usize;
             wait_for_lines(&cluster, &ticks, moment);
             eprintln!("round {round}: {fault:?} on host {node} after {moment} steps");
             fault.begin(&cluster, node);
             fault.wait_for_drain(&cluster, node);
-            moment += random.below(ROWS as u64 / 2) as usize;
             fault.end(&cluster, node);
             cluster.wait_until_up(&NODES);
         }
@@ -180,7 +183,7 @@ fn a_checkpoint_that_fits_only_elsewhere_moves_its_job() {
 #[test]
 fn a_job_that_fills_every_spool_fails_and_frees_the_nodes() {
     let Some(cluster) = start("jobs that fill the spools", 1, "") else { return };
-    write(&cluster, "rows", &numbers(100));
+    write_rows(&cluster, 100);
     for (options, script, cause) in [
         ("-n 1", "yes", "cannot write to the node's spool: No space left"),
         ("-n 2 --subtasks rows", "head -c 2M /dev/zero", "the job's files have filled the node's spool"),
@@ -198,7 +201,7 @@ fn a_job_that_fills_every_spool_fails_and_frees_the_nodes() {
 fn jobs_end_and_resume_on_a_read_only_disk() {
     let hooks = "prolog = '/bin/true'\nepilog = '/bin/true'";
     let Some(cluster) = start("a cancel on a read-only disk", 1, hooks) else { return };
-    write(&cluster, "rows", &numbers(4));
+    write_rows(&cluster, 4);
     let script =
         "echo >>ran; [ $DC_SUBTASK -lt 2 ] || until [ -e go ]; do sleep 0.05; done; echo $DC_SUBTASK";
     let running = dcrun(&cluster, "-n 2 --subtasks rows --result stdout --merge concat:all", script).start();

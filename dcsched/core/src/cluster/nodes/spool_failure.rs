@@ -33,6 +33,15 @@ impl SpoolFailures {
     pub const NONE: Self = Self { by_subtask: BTreeMap::new(), has_filled_spool: false };
 }
 
+/// Whether a job that has started could go on with the nodes that `counts` accepts. Independent subtasks need only one.
+fn can_go_on(tables: &Tables, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
+    if tables.jobs().is_script(id) || tables.jobs().is_decoded_gang(id) {
+        return tables.placement().has_enough_other_nodes(id, counts);
+    }
+    let suits = |node: &NodeId| counts(*node) && tables.placement().suitable_cores(id, *node).is_some();
+    tables.nodes.all_live().keys().any(suits)
+}
+
 /// Counts an attempt's spool failure, and keeps its job off that node. Returns whether the attempt is excused. A node
 /// that finds its disk bad has drained itself before it reports the attempt.
 pub(super) fn excuse_attempt(tables: &mut Tables, end: &AttemptEnd) -> bool {
@@ -43,7 +52,7 @@ pub(super) fn excuse_attempt(tables: &mut Tables, end: &AttemptEnd) -> bool {
     if tables.jobs().decoded_kind(id) == Some(JobKind::Step) {
         return is_of_node;
     }
-    let has_other_nodes = tables.placement().has_enough_other_nodes(id, |other| other != node);
+    let has_other_nodes = can_go_on(tables, id, |other| other != node);
     let counted = if tables.jobs().is_decoded_gang(id) { SubtaskId(0) } else { subtask };
     let Some(live_node) = tables.nodes.live(node) else { return false };
     let Some(live) = tables.jobs.require_live_mut(id) else { return false };
@@ -89,7 +98,7 @@ pub(crate) fn stop_if_out_of_spools(tables: &Tables, id: JobId) -> Option<Reques
     let live = tables.jobs.live(id).filter(|live| live.faults().spool_failures.has_filled_spool)?;
     let job = live.job.as_ref()?;
     let has_waiting_work = job.unfinished_count() > job.all_running().len();
-    if !has_waiting_work || tables.placement().has_enough_other_nodes(id, |_| true) {
+    if !has_waiting_work || can_go_on(tables, id, |_| true) {
         return None;
     }
     Some(Request::StopJob { job: id, reason: StopReason::Error, why: Outcome::SPOOL_FILLED.to_string() })

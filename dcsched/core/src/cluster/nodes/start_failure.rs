@@ -81,7 +81,7 @@ impl Placement<'_> {
     }
 
     /// The cores of a node that a job could use when it is idle; `None` if it does not suit the job.
-    fn suitable_cores(self, id: JobId, node: NodeId) -> Option<u64> {
+    pub(super) fn suitable_cores(self, id: JobId, node: NodeId) -> Option<u64> {
         let tables = self.tables;
         let request = tables.jobs().require_entry(id)?.resource_request.node_request();
         let most = tables.jobs().decoded_job(id)?.max_need();
