@@ -132,7 +132,6 @@ impl Subscriptions {
         let count_before = self.subscribers.attached_count(id);
         let may_merge = !is_passive && caller.may(Permission::Merge, Some(view.uid()));
         let mut subscriber = JobSubscriber::new(view.uuid(), may_merge, after);
-        subscriber.is_passive = is_passive;
         subscriber.ready_at = source.journal.last_appended_record();
         let catch_up = self.subscribers.attach(connection, id, subscriber, seq, after);
         if !send_attached_reply(connections, source, caller.client(), &view, after, catch_up) {

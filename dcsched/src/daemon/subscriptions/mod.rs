@@ -69,7 +69,7 @@ impl Subscriptions {
         self.changed_nodes.insert(node);
     }
 
-    /// Number of clients attached to a job, not counting passive watchers.
+    /// Number of clients attached to a job, not counting watchers.
     pub fn attached_count(&self, job: JobId) -> u32 {
         self.subscribers.attached_count(job)
     }

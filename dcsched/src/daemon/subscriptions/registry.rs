@@ -161,12 +161,12 @@ impl SubscriberRegistry {
         subscriber.needs_full_state || !subscriber.backlog.is_empty() || subscriber.ready_at > durable
     }
 
-    /// Number of clients attached to a job, not counting passive watchers.
+    /// Number of clients attached to a job, not counting watchers.
     #[must_use]
     pub fn attached_count(&self, job: JobId) -> u32 {
         let subscribers =
             self.jobs.get(&job).into_iter().flat_map(|subscriptions| subscriptions.subscribers.values());
-        subscribers.filter(|subscriber| !subscriber.is_passive).count() as u32
+        subscribers.filter(|subscriber| subscriber.may_merge).count() as u32
     }
 
     pub fn subscribers_of(&self, job: JobId) -> impl Iterator<Item = (ConnectionId, JobUuid)> + '_ {
@@ -192,10 +192,10 @@ impl SubscriberRegistry {
     pub fn remove_connection(&mut self, connection: ConnectionId) -> Vec<(JobId, bool)> {
         let mut attached = Vec::new();
         for job in self.jobs_by_connection.remove(&connection).unwrap_or_default() {
-            let is_passive =
-                matches!(self.get_mut(connection, job), Some(subscriber) if subscriber.is_passive);
+            let is_watcher =
+                matches!(self.get_mut(connection, job), Some(subscriber) if !subscriber.may_merge);
             let was_merging = self.detach(connection, job);
-            if !is_passive {
+            if !is_watcher {
                 attached.push((job, was_merging));
             }
         }

@@ -129,6 +129,7 @@ fn merge_moves_to_next_authorized_subscriber_on_disconnect() {
     all.attach(99, JobId(1), JobSubscriber::new(UUID, false, 0), 0, 0);
     all.request_merge(JobId(1));
     assert_eq!(all.assign_merger(JobId(1)), None, "the operator does not merge a user's results");
+    assert_eq!(all.attached_count(JobId(1)), 0, "so nothing may wait for the operator");
     all.attach(100, JobId(1), subscriber(), 0, 0);
     all.attach(101, JobId(1), subscriber(), 0, 0);
     assert_eq!(all.assign_merger(JobId(1)), Some((100, UUID)));

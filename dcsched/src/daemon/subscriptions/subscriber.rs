@@ -18,10 +18,9 @@ pub const RECORD_OVERHEAD_BYTES: usize = 48;
 #[derive(Debug)]
 pub struct JobSubscriber {
     pub uuid: JobUuid,
-    /// The subscriber may be asked to merge the job's results.
+    /// The subscriber counts as an attached client, and may be asked to merge the job's results. Any other only watches:
+    /// the job would wait for it in vain.
     pub may_merge: bool,
-    /// The subscriber only watches, and does not count as an attached client.
-    pub is_passive: bool,
     /// Nothing is sent, not even the initial state, before this journal record is durable.
     pub ready_at: u64,
     /// The last decision sent to the subscriber.
@@ -56,7 +55,6 @@ impl JobSubscriber {
         Self {
             uuid,
             may_merge,
-            is_passive: false,
             ready_at: 0,
             sent_seq: have,
             acked_seq: have,

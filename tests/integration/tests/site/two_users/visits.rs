@@ -40,6 +40,19 @@ fn exec_sessions_are_limited_to_the_job_owner() {
 }
 
 #[test]
+fn a_node_merges_a_detached_job_that_an_operator_watches() {
+    let Some(site) = MultiUserSite::start("an operator who watches") else { return };
+    let options = "-q --detach -n 1 --result stdout --merge concat:merged";
+    let submitted = site.dcrun("ann", options, "until [ -e go ]; do sleep 0.05; done; echo result").finish();
+    let id = submitted.assert_status(0).stdout.trim().to_owned();
+    let watcher = site.as_user("root", "dcrun").args(&format!("--attach {id}")).start();
+    watcher.wait_for_stderr("watching");
+    let _ = site.as_user("ann", "touch").args("go").run().assert_status(0);
+    let _ = watcher.finish().assert_status(0);
+    assert_eq!(site.as_user("ann", "cat").args("merged").run().stdout, "result\n");
+}
+
+#[test]
 fn squeue_shows_a_jobs_command_only_to_its_owner() {
     let link = "ln -sf dcrun /usr/local/bin/squeue; ln -sf dcrun /usr/local/bin/salloc";
     let Some(site) = MultiUserSite::start("commands of other users") else { return };
