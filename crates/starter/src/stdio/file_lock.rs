@@ -1,8 +1,9 @@
 //! Nodes take turns writing to a shared file, by a lock on it: not every file system appends atomically, and
 //! over NFS only the lock makes a node see the file's current length.
 
-use super::files::{is_modified_before, lacks_final_newline};
+use super::files::lacks_final_newline;
 use super::label::LineCursor;
+use super::old_output::is_from_before;
 use crate::client::lock::whole_file_lock;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -18,7 +19,7 @@ use std::os::fd::OwnedFd;
 pub struct SharedFileLock {
     /// A read handle of the file, to check its last byte; `None` without read permission.
     reader: Option<File>,
-    /// A time in ns since 1970: if the file was last written before it, it is an earlier job's and is truncated. 0 once
+    /// A time in ns since 1970: if the content is from before it, it is an earlier job's and is truncated. 0 once
     /// that is checked.
     since_ns: u64,
     /// The file's length after this node's last write; `None` before the first.
@@ -59,7 +60,7 @@ impl SharedFileLock {
     /// Returns the file's length, after truncating it if it is from an earlier job.
     fn refresh_len(&mut self, fd: &OwnedFd, cursor: &mut LineCursor) -> nix::Result<i64> {
         let stat = fstat(fd)?;
-        if is_modified_before(&stat, std::mem::take(&mut self.since_ns)) {
+        if is_from_before(&stat, std::mem::take(&mut self.since_ns)) {
             ftruncate(fd, 0)?;
             *cursor = LineCursor::Start;
             return Ok(0);

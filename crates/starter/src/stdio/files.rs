@@ -14,7 +14,7 @@ use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl, open};
-use nix::sys::stat::{FileStat, Mode, SFlag, fstat};
+use nix::sys::stat::{Mode, SFlag, fstat};
 use nix::unistd::{Whence, ftruncate, lseek, write};
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -85,7 +85,7 @@ pub enum OpenedOutput {
 enum TruncatePolicy {
     Keep,
     Truncate,
-    /// Truncate the file if it was last written before this time, in ns since 1970.
+    /// Truncate the file if its content is from before this time, in ns since 1970.
     TruncateIfOlder(u64),
 }
 
@@ -435,7 +435,7 @@ fn open_direct(
     let fd = open_for_writing(name, old == TruncatePolicy::Truncate)?;
     if let TruncatePolicy::TruncateIfOlder(since_ns) = old
         && let Ok(stat) = fstat(&fd)
-        && is_modified_before(&stat, since_ns)
+        && old_output::is_left_at_submission(&stat, since_ns)
     {
         ftruncate(&fd, 0).map_err(|errno| StreamFileError::new("write", name, errno))?;
     }
@@ -455,12 +455,6 @@ fn open_direct(
     }
     set_blocking(&fd, name)?;
     Ok(DirectOutputFile { fd, name: name.to_vec() })
-}
-
-/// Whether a file has content that was last written before this instant, in ns since 1970.
-pub(crate) fn is_modified_before(stat: &FileStat, since_ns: u64) -> bool {
-    let written_ns = i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec);
-    file_type(stat.st_mode) == SFlag::S_IFREG && stat.st_size > 0 && written_ns < i128::from(since_ns)
 }
 
 fn line_cursor_at_file_end(fd: &OwnedFd, name: &[u8]) -> LineCursor {

@@ -1,13 +1,16 @@
 //! Tells what an earlier job has left in an output file from what a new job writes, by the clock of the file system.
 //!
-//! Several nodes open a shared file in any order. Whichever locks it first truncates it, if it was last written before
-//! the job's start. Nothing here removes content unasked, so a node may read the clock at any time.
+//! Several nodes open a shared file in any order. Whichever locks it first truncates it, if its content is from
+//! before the job's start. Anybody can set a modification time back, so the time of the last change must agree. Where dc
+//! itself has changed a file since, it *marks* the content as old, by a modification time just before the start.
+//!
+//! Reading the clock removes only what any node of the job would remove, so a node may do so at any time.
 
 use crate::client::lock::whole_file_lock;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
-use nix::sys::stat::futimens;
+use nix::sys::stat::{FileStat, fstat, futimens};
 use nix::sys::time::TimeSpec;
 use std::fs::File;
 use std::io;
@@ -18,6 +21,30 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Assumed limit on the difference between the clocks of hosts. Some parallel file systems take a file's time from the host
 /// that writes it.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
+
+/// Whether a file has content from before this instant, in ns since 1970.
+pub(super) fn is_from_before(stat: &FileStat, since_ns: u64) -> bool {
+    is_old(stat, since_ns, since_ns)
+}
+
+/// The same for a file that nothing marks. `since_ns` has [`CLOCK_SKEW_MAX`] taken off, and the file may have been
+/// moved or copied into place within that time.
+pub(super) fn is_left_at_submission(stat: &FileStat, since_ns: u64) -> bool {
+    is_old(stat, since_ns, since_ns.saturating_add(CLOCK_SKEW_MAX.as_nanos() as u64))
+}
+
+fn is_old(stat: &FileStat, since_ns: u64, unchanged_since_ns: u64) -> bool {
+    let ns = |seconds, nanoseconds| i128::from(seconds) * 1_000_000_000 + i128::from(nanoseconds);
+    let age_ns = i128::from(since_ns) - ns(stat.st_mtime, stat.st_mtime_nsec);
+    let changed_ns = ns(stat.st_ctime, stat.st_ctime_nsec);
+    // A file system rounds a mark down to its own unit, which the time of the change shows.
+    let mut unit_ns = 1_000_000_000;
+    while changed_ns % unit_ns != 0 {
+        unit_ns /= 10;
+    }
+    let has_content = stat.st_mode & libc::S_IFMT == libc::S_IFREG && stat.st_size > 0;
+    has_content && age_ns > 0 && (changed_ns <= i128::from(unchanged_since_ns) || age_ns <= unit_ns)
+}
 
 /// An output file of a job that has written nothing yet.
 #[derive(Debug)]
@@ -52,18 +79,27 @@ impl OldOutput {
         touch_access_time(&self.file)
     }
 
-    /// Makes content count as older than `since` that was written a moment ago, or is dated in the future. What a running
-    /// job writes should stay new for that job's nodes, so the time goes back as little as possible, and not at all after
-    /// another write.
+    /// Makes the content count as older than `since`, unless it does already, or has been written since the file was opened.
+    /// It stays new for a job that has started earlier and is writing it.
     ///
     /// # Errors
     /// The file's times cannot be read or set.
     pub fn date_before(&self, since: SystemTime) -> io::Result<()> {
+        let is_old = is_from_before(&fstat(&self.file)?, epoch_ns(since));
         let metadata = self.file.metadata()?;
-        if self.written >= since && metadata.len() > 0 && metadata.modified()? == self.written {
+        if !is_old && metadata.len() > 0 && metadata.modified()? == self.written {
             self.file.set_modified(since - Duration::from_nanos(1))?;
         }
         Ok(())
+    }
+
+    /// Does what the first node would that goes by this time. It does not wait for the lock, whose holder does the same.
+    fn truncate_if_from_before(&self, since: SystemTime) -> io::Result<()> {
+        fcntl(&self.file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK)))?;
+        let is_old = matches!(fstat(&self.file), Ok(stat) if is_from_before(&stat, epoch_ns(since)));
+        let truncated = if is_old { self.file.set_len(0) } else { Ok(()) };
+        fcntl(&self.file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_UNLCK)))?;
+        truncated
     }
 
     /// Empties the file, and returns the time of that by the file system's clock.
@@ -108,6 +144,8 @@ pub(super) fn mark_start(paths: &[impl AsRef<Path>], submitted: SystemTime) -> O
     let mut times = Vec::new();
     for path in paths {
         let Ok(output) = OldOutput::open(path.as_ref()) else { continue };
+        // Reading the clock changes the file. If the answer were then lost, no node could tell that the content is old.
+        let _ = output.truncate_if_from_before(submitted);
         times.push(output.read_clock().ok()?);
         outputs.push(output);
     }
@@ -161,6 +199,41 @@ mod tests {
         let began = modified(&path) - Duration::from_millis(100);
         assert!(mark_start(&[&path], began).is_some());
         assert!(modified(&path) >= began);
+    }
+
+    #[test]
+    fn only_a_mark_makes_changed_content_old() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("all");
+        std::fs::write(&path, "running").unwrap();
+        let start = modified(&path) - Duration::from_mins(1);
+        let is_old = || is_from_before(&nix::sys::stat::stat(&path).unwrap(), epoch_ns(start));
+        for back in [Duration::from_millis(1500), Duration::from_hours(1)] {
+            File::open(&path).unwrap().set_modified(start - back).unwrap();
+            assert!(!is_old(), "{back:?}");
+            assert!(!is_left_at_submission(&nix::sys::stat::stat(&path).unwrap(), epoch_ns(start)));
+        }
+        OldOutput::open(&path).unwrap().date_before(start).unwrap();
+        assert!(is_old());
+    }
+
+    #[test]
+    fn a_mark_counts_on_a_file_system_with_whole_seconds() {
+        let mut stat = fstat(tempfile::tempfile().unwrap()).unwrap();
+        (stat.st_size, stat.st_ctime, stat.st_ctime_nsec, stat.st_mtime_nsec) = (1, 200, 0, 0);
+        for (modified_s, is_old) in [(98, false), (99, true), (100, false)] {
+            stat.st_mtime = modified_s;
+            assert_eq!(is_from_before(&stat, 100_000_000_000), is_old, "{modified_s}");
+        }
+    }
+
+    #[test]
+    fn content_from_before_the_submission_goes_even_if_the_answer_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("all");
+        std::fs::write(&path, "old").unwrap();
+        mark_start(&[&path], modified(&path) + Duration::from_millis(100)).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "");
     }
 
     #[test]

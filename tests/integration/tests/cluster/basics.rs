@@ -151,6 +151,26 @@ fn only_a_job_that_starts_truncates_its_output_file() {
 }
 
 #[test]
+fn a_shared_file_keeps_its_lines_when_its_date_is_set_back() {
+    let mut cluster = dc_integration::OneHostCluster::without_nodes();
+    cluster.spawn("dcd", &["--name", "n1"]);
+    fs::write(cluster.path("out"), "old\n").unwrap();
+    // The first task keeps its node, so the second one needs another.
+    let script = "echo task $DC_ARRAY_TASK_ID; until [ -e go ]; do sleep 0.05; done";
+    assert_eq!(
+        cluster.run_captured("dcbatch", &["--exclusive", "-a", "1-2", "-o", "out", "--wrap", script]).0,
+        0
+    );
+    let path = cluster.path("out");
+    let text_with = |line| until(line, || fs::read_to_string(&path).ok().filter(|text| text.contains(line)));
+    text_with("task 1");
+    fs::File::open(&path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    cluster.spawn("dcd", &["--name", "n2"]);
+    assert_eq!(text_with("task 2"), "task 1\ntask 2\n");
+    fs::write(cluster.path("go"), "").unwrap();
+}
+
+#[test]
 fn subtasks_that_wait_across_a_restart_of_dcsched_truncate_their_files() {
     let Some(mut cluster) = TestCluster::start("waiting subtasks' output", ClusterSpec::new(2, 1)) else {
         return;
