@@ -1,6 +1,9 @@
 //! Where a user's personal queue keeps its files. `dcctl personal` starts and stops it.
 
 use dc_config::UserDirs;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug)]
@@ -14,7 +17,12 @@ impl PersonalQueue {
     pub fn of_user(user_dirs: &UserDirs) -> Option<Self> {
         let host = nix::unistd::gethostname().ok()?;
         let name = format!("queue-{}", host.to_str()?.split('.').next()?);
-        Some(Self { directory: user_dirs.state_home.as_ref()?.join("dc").join(name) })
+        Some(Self::at(user_dirs.state_home.as_ref()?.join("dc").join(name)))
+    }
+
+    #[must_use]
+    pub fn at(directory: PathBuf) -> Self {
+        Self { directory }
     }
 
     #[must_use]
@@ -44,10 +52,17 @@ impl PersonalQueue {
         let pid = std::fs::read_to_string(self.pid_file(daemon)).ok()?.trim().parse().ok()?;
         let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let mut words = command_line.split(|byte| *byte == 0);
-        let config = self.config_file();
         let is_daemon = words.any(|word| word.ends_with(daemon.as_bytes()))
-            && words.any(|word| word == config.as_os_str().as_encoded_bytes());
+            && words.any(|word| self.has_file(Path::new(OsStr::from_bytes(word))));
         if is_daemon { Some(pid) } else { None }
+    }
+
+    /// Whether a path leads into this queue's directory. Links and mounts may give that many paths.
+    fn has_file(&self, path: &Path) -> bool {
+        match (path.parent().map(Path::metadata), self.directory.metadata()) {
+            (Some(Ok(found)), Ok(own)) => (found.dev(), found.ino()) == (own.dev(), own.ino()),
+            _ => false,
+        }
     }
 
     #[must_use]

@@ -58,8 +58,7 @@ pub use join::{
 pub use keys::{KeyFileError, KeyPair};
 pub use limiter::{ConnectionLimitError, ConnectionLimiter, ConnectionLimits, ConnectionPermit};
 pub use local::{
-    LocalListener, LocalSocketError, LocalSocketPolicy, SOCKET_PATH_BYTES_MAX, UnixPeerCredentials,
-    dial_local, has_had_listener,
+    LocalListener, LocalSocketError, LocalSocketPolicy, UnixPeerCredentials, dial_local, has_had_listener,
 };
 pub use names::{ClusterId, InvalidPeerName, NAME_BYTES_MAX, PeerName, PeerRole, RandomSourceError};
 pub use peers::{KeyRejection, PEERS_FILE_BYTES_MAX, PeersFile, PeersFileError, TrustedPeer, TrustedPeers};

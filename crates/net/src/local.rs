@@ -3,7 +3,7 @@
 use crate::guarded::{UntrustedFileError, check_owner, lock};
 use dc_sys::files::{FileError, FileOp, OpenDir, escaped};
 use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
+use nix::fcntl::{Flock, FlockArg, OFlag, open};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, connect, getsockopt, listen, socket,
@@ -17,9 +17,9 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Length limit of a Unix socket's path, in bytes: the kernel's 107, less the suffix of the temporary name under which
-/// it is first bound.
-pub const SOCKET_PATH_BYTES_MAX: usize = 107 - TEMP_SUFFIX.len();
+/// Length limit of a socket's name within its directory, in bytes. The kernel takes a path of 107, which must have room
+/// for the directory's descriptor and for the suffix of the temporary name.
+const NAME_BYTES_MAX: usize = 80;
 
 const TEMP_SUFFIX: &str = ".new";
 const LOCK_SUFFIX: &str = ".lock";
@@ -79,9 +79,8 @@ impl LocalSocketPolicy {
 /// Why listening at, or connecting to, a Unix socket failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LocalSocketError {
-    /// The socket's path is too long for the kernel.
-    #[error("the path of the socket has {bytes} bytes, and at most {SOCKET_PATH_BYTES_MAX} are possible: {}", escaped(.path))]
-    TooLong { path: PathBuf, bytes: usize },
+    #[error("the name of the socket {} is too long: choose one of at most {NAME_BYTES_MAX} bytes", escaped(.0))]
+    TooLong(PathBuf),
     /// The socket's directory, or one above it, is not trustworthy.
     #[error(transparent)]
     Guard(#[from] UntrustedFileError),
@@ -163,7 +162,8 @@ impl LocalListener {
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(errno) => return Err(os(errno)),
         }
-        bind(fd.as_raw_fd(), &UnixAddr::new(&fresh).map_err(os)?).map_err(os)?;
+        with_address(&fresh, |address| bind(fd.as_raw_fd(), address))
+            .map_err(|errno| address_error(&path, errno))?;
         // The mode is set before the socket listens, so that no forbidden user can connect in between.
         fchmodat(&dir, &*format!("{name}{TEMP_SUFFIX}"), policy.socket_mode(), FchmodatFlags::FollowSymlink)
             .map_err(os)?;
@@ -227,22 +227,18 @@ pub fn dial_local(
     path: &Path,
     policy: &LocalSocketPolicy,
 ) -> Result<(UnixStream, UnixPeerCredentials), LocalSocketError> {
-    if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-        return Err(LocalSocketError::TooLong { path: path.to_owned(), bytes: path.as_os_str().len() });
-    }
     let os = |errno| LocalSocketError::Os { path: path.to_owned(), errno };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let fd = socket(AddressFamily::Unix, SockType::Stream, flags, None).map_err(os)?;
-    let address = UnixAddr::new(path).map_err(os)?;
     loop {
-        match connect(fd.as_raw_fd(), &address) {
+        match with_address(path, |address| connect(fd.as_raw_fd(), address)) {
             Ok(()) => break,
             Err(Errno::EINTR) => {}
             Err(Errno::ENOENT | Errno::ECONNREFUSED) => {
                 return Err(LocalSocketError::NotListening(path.to_owned()));
             }
             // The daemon's queue is full (EAGAIN), or the socket may not be opened.
-            Err(errno) => return Err(os(errno)),
+            Err(errno) => return Err(address_error(path, errno)),
         }
     }
     let stream = UnixStream::from(fd);
@@ -252,6 +248,24 @@ pub fn dial_local(
         return Err(LocalSocketError::User { path: path.to_owned(), uid, pid });
     }
     Ok((stream, credentials))
+}
+
+/// Calls `act` with the address of a socket. A path that is too long for an address goes through a descriptor of its
+/// directory.
+fn with_address(path: &Path, act: impl FnOnce(&UnixAddr) -> nix::Result<()>) -> nix::Result<()> {
+    if let Ok(address) = UnixAddr::new(path) {
+        return act(&address);
+    }
+    let (dir, name) = path.parent().zip(path.file_name()).ok_or(Errno::ENAMETOOLONG)?;
+    let dir = open(dir, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
+    act(&UnixAddr::new(&Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())).join(name))?)
+}
+
+fn address_error(path: &Path, errno: Errno) -> LocalSocketError {
+    match errno {
+        Errno::ENAMETOOLONG => LocalSocketError::TooLong(path.to_owned()),
+        errno => LocalSocketError::Os { path: path.to_owned(), errno },
+    }
 }
 
 /// In a container's user namespace all other users look alike, root among them. The socket's place must then show that
@@ -314,12 +328,7 @@ fn open_checked_dir(path: &Path) -> Result<(OpenDir, PathBuf), LocalSocketError>
     if stat.st_mode & 0o022 != 0 {
         return Err(writable_dir_error(&real, stat.st_mode));
     }
-    let path = real.join(name);
-    let bytes = path.as_os_str().len();
-    if bytes > SOCKET_PATH_BYTES_MAX {
-        return Err(LocalSocketError::TooLong { path, bytes });
-    }
-    Ok((dir, path))
+    Ok((dir, real.join(name)))
 }
 
 fn writable_dir_error(path: &Path, mode: u32) -> LocalSocketError {

@@ -95,15 +95,18 @@ fn bind_refuses_writable_or_symlinked_directory() {
 }
 
 #[test]
-fn overlong_socket_path_is_reported() {
+fn only_the_name_of_a_socket_is_limited() {
     let tmp = tempfile::tempdir().unwrap();
-    let long = tmp.path().join("x".repeat(SOCKET_PATH_BYTES_MAX));
+    let long = tmp.path().join("x".repeat(100));
     let error = LocalListener::bind(&long, LocalSocketPolicy::Own).unwrap_err();
-    assert!(matches!(error, LocalSocketError::TooLong { .. }));
-    assert!(matches!(dial_local(&long, &LocalSocketPolicy::Own), Err(LocalSocketError::TooLong { .. })));
-    let room = SOCKET_PATH_BYTES_MAX - tmp.path().as_os_str().len() - 1;
-    let most = tmp.path().join("x".repeat(room));
-    LocalListener::bind(&most, LocalSocketPolicy::Own).unwrap();
+    assert!(matches!(error, LocalSocketError::TooLong(_)));
+    assert!(matches!(dial_local(&long, &LocalSocketPolicy::Own), Err(LocalSocketError::TooLong(_))));
+    let deep = long.join("x".repeat(NAME_BYTES_MAX));
+    assert!(matches!(dial_local(&deep, &LocalSocketPolicy::Own), Err(LocalSocketError::NotListening(_))));
+    nix::unistd::mkdir(&long, Mode::S_IRWXU).unwrap();
+    let listener = LocalListener::bind(&deep, LocalSocketPolicy::Own).unwrap();
+    dial_local(&deep, &LocalSocketPolicy::Own).unwrap();
+    assert!(listener.accept().unwrap().is_some());
 }
 
 #[test]

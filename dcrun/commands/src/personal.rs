@@ -86,6 +86,8 @@ fn start(queue: &PersonalQueue, printer: &mut CommandPrinter<'_>) -> Result<(), 
         file.append(CONFIG.as_bytes())?;
         file.commit_target()?;
     }
+    // The daemons would keep the caller's pipes open and its locks held for as long as they run.
+    dc_host::process::syscalls::close_fds_on_exec_from(3).map_err(file_error(Path::new("/proc/self/fd")))?;
     let was_running = queue.is_running();
     let launcher = lasting_launcher(printer)?;
     start_daemon(queue, "dcsched", launcher, || connect(queue).is_ok())?;
@@ -165,12 +167,14 @@ fn start_daemon(
     }
     let log_path = queue.directory().join(format!("{daemon}.log"));
     let log = File::options().append(true).create(true).open(&log_path).map_err(file_error(&log_path))?;
+    // The daemon may outlive a link by which this command has come here.
+    let directory = queue.directory().canonicalize().map_err(file_error(queue.directory()))?;
     let mut command = Command::new("env");
     command
         .args(launcher.split(' '))
         .arg(sibling(daemon)?)
         .args(["run", "--config"])
-        .arg(queue.config_file());
+        .arg(PersonalQueue::at(directory).config_file());
     command.env_remove(dc_config::SCHEDULER_VARIABLE).env("DC_LOG", "warn").current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let mut child = command.spawn().map_err(file_error(Path::new(daemon)))?;

@@ -196,14 +196,29 @@ pub fn close_fds_from(first: RawFd) -> io::Result<()> {
     if result == 0 {
         return Ok(());
     }
-    let listed: Vec<RawFd> = std::fs::read_dir("/proc/self/fd")?
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .collect();
-    for fd in listed.into_iter().filter(|fd| *fd >= first) {
+    for fd in open_fds_from(first)? {
         // SAFETY: as above; that of the listing itself is closed already, and fails harmlessly.
         unsafe { libc::close(fd) };
     }
     Ok(())
+}
+
+/// Keeps every descriptor from `first` on from the programs that this process executes.
+///
+/// # Errors
+/// When the list of descriptors is not available.
+pub fn close_fds_on_exec_from(first: RawFd) -> io::Result<()> {
+    for fd in open_fds_from(first)? {
+        // SAFETY: only a flag is set. The descriptor of the listing is closed already, and fails harmlessly.
+        unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
+    Ok(())
+}
+
+fn open_fds_from(first: RawFd) -> io::Result<Vec<RawFd>> {
+    let entries = std::fs::read_dir("/proc/self/fd")?;
+    let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    Ok(numbers.filter(|fd| *fd >= first).collect())
 }
 
 /// Copies from one pipe to another as much as fits, without removing it; returns 0 at the pipe's end.

@@ -24,7 +24,7 @@ pub struct PrivateDaemonDir {
 }
 
 impl PrivateDaemonDir {
-    /// Creates a scheduler's directory, in which a socket can be made. TMPDIR is tried last: it is often long, or on a
+    /// Creates a scheduler's directory, in which a socket can be made. TMPDIR is tried last: it is often on a
     /// network.
     pub fn for_socket(tag: &str) -> Result<Self, PrivateDaemonDirError> {
         let mut places = tmp_dir_candidates();

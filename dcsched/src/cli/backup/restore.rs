@@ -14,7 +14,6 @@ use dcsched::daemon::journal::records;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -124,7 +123,9 @@ fn open_archive(path: &Path) -> Result<(String, Box<dyn Read>), CliError> {
 /// Detects a running scheduler that the lock misses: one on another host, or one whose directory was moved away.
 fn is_scheduler_reachable(address: &dc_config::ServiceEndpoint) -> bool {
     match address {
-        dc_config::ServiceEndpoint::Unix(path) => UnixStream::connect(path).is_ok(),
+        dc_config::ServiceEndpoint::Unix(path) => {
+            dc_net::dial_local(path, &dc_net::LocalSocketPolicy::Everyone).is_ok()
+        }
         dc_config::ServiceEndpoint::Tcp(at) => {
             let mut addresses = (at.host.as_str(), at.port).to_socket_addrs().into_iter().flatten();
             addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())

@@ -84,6 +84,25 @@ fn a_personal_queue_keeps_its_jobs_over_a_stop_and_leaves_dcrun_local() {
 }
 
 #[test]
+fn a_personal_queue_is_found_by_every_path_however_long_and_keeps_no_descriptor() {
+    let mut desk = Desk::on_one_machine();
+    desk.has_queue = true;
+    // The state is in a directory whose real path has more than 400 bytes, and has two links.
+    desk.output(
+        r#"state=${XDG_STATE_HOME:?}; long=$PWD/$(printf %0200d/%0200d 0 0)
+        mkdir -p "$long/dc" "$state" other; rm -rf "$state/dc"; ln -s "$long/dc" "$state/dc"; ln -s "$long/dc" other/dc
+        (flock 9; XDG_STATE_HOME=$PWD/other dcctl personal start) 9>held
+        rm other/dc; flock -n held true
+        cat "$long"/dc/*/*.pid >first; dcctl personal start; XDG_STATE_HOME=$long dcctl personal start
+        cat "$long"/dc/*/*.pid | cmp - first"#,
+    );
+    assert_eq!(desk.output("dcrun -q -p personal -n 1 echo attached"), "attached");
+    desk.output("dcbatch -W --wrap 'dcrun ./model 1'");
+    assert_eq!(desk.take_computed(), "1");
+    assert!(desk.output("dcctl personal stop --force").starts_with("your queue is stopped"));
+}
+
+#[test]
 fn only_a_node_that_sees_the_target_merges() {
     let Some(mut cluster) = TestCluster::start("merges on nodes", ClusterSpec::new(3, 1)) else { return };
     // Each host has its own directory of this name.
