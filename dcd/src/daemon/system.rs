@@ -272,6 +272,7 @@ impl AgentHost for NodeSystem {
             (ToNode::Position(position), _) => self.state.record_journal_position(position),
             (ToNode::Occupancy(order), _) => self.on_occupancy_order(order, clock::boottime_ns()),
             (ToNode::Reboot, _) => self.reboot_host(),
+            (ToNode::RepeatedReboot, _) => self.continue_reboot(),
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
             (ToNode::Jobs(list), _) if list.number == dc_model::cluster::node_jobs::BOOKINGS_QUESTION => {
                 if let Some(guard) = &self.memory_guard {

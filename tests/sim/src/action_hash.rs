@@ -113,7 +113,7 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
             &order.time_limit_s,
             &order.is_suspended
         ),
-        ClusterAction::Reboot { node } => put!(writer, &21u8, node),
+        ClusterAction::Reboot { node, .. } => put!(writer, &21u8, node),
         ClusterAction::RunProvider { provider, command, nodes } => {
             let command: u8 = match command {
                 ProviderCommand::Start => 1,

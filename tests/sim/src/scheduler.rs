@@ -244,7 +244,7 @@ impl ClusterSimulation {
             ClusterAction::UpdateTask { node, job, order } => {
                 self.queue_order(node, job, &ToStarter::Task(order))
             }
-            ClusterAction::Reboot { node } => self.send_to_node(node, ToNode::Reboot),
+            ClusterAction::Reboot { node, .. } => self.send_to_node(node, ToNode::Reboot),
             ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns } => {
                 self.queue_order(node, job, &ToStarter::Save { subtask, attempt, within_ms: within_ns / MS })
             }

@@ -29,7 +29,8 @@ const NODE_CORES_MAX: usize = 1 << 14;
 
 type NodeName = BoundedText<NODE_NAME_BYTES_MAX>;
 type NodeNames = BoundedList<NodeName>;
-type AddressText = BoundedText<300>;
+/// A host and a port, or the path of a socket.
+type AddressText = BoundedText<4096>;
 type FingerprintText = BoundedText<100>;
 type ReasonText = BoundedText<4096>;
 type StateText = BoundedText<32>;
@@ -102,6 +103,7 @@ layouts! { WireFormat;
         0x26 => Peers { nodes: BoundedList<WireFormat, FORWARD_NODES_MAX> },
         0x27 => Keys { all, revoked: KeyLines, lines: KeyLines },
         0x2d => Reboot,
+        0x2e => RepeatedReboot,
         0x28 => Terms(terms),
         0x29 => Position(position),
         0x2a => FetchCheckpoints { job },

@@ -48,6 +48,7 @@ pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
     (0x2b, "occupancy order", 8 << 20),
     (0x2c, "jobs", 8 << 20),
     (0x2d, "reboot", 0),
+    (0x2e, "repeated reboot", 0),
 ];
 
 /// One run of dcd on one boot of a host. Nothing that was sent to an earlier incarnation applies to this one.
@@ -230,8 +231,10 @@ pub enum ToNode {
     Position(SchedulerPosition),
     /// The job was preempted: its next launches need the checkpoints that other nodes have.
     FetchCheckpoints { job: JobUuid },
-    /// The node passes its copies of checkpoints on, and runs its reboot program. May be repeated. Since version 7.
+    /// The node passes its copies of checkpoints on, and runs its reboot program. Since version 7.
     Reboot,
+    /// [`ToNode::Reboot`] for a node that may have had this order already. The program does not run a second time.
+    RepeatedReboot,
     /// Answers [`FromNode::ListJobs`].
     Jobs(NodeJobList),
     /// Only for a node that has listed its occupancies.

@@ -399,6 +399,7 @@ fn cluster_messages_round_trip() {
         ToNode::Position(Default::default()),
         ToNode::FetchCheckpoints { job: JOB },
         ToNode::Reboot,
+        ToNode::RepeatedReboot,
         ToNode::Jobs(node_jobs::NodeJobList {
             number: 1,
             is_complete: true,

@@ -173,6 +173,7 @@ impl<H: AgentHost> NodeAgent<H> {
             }
             ToNode::Position(_)
             | ToNode::Reboot
+            | ToNode::RepeatedReboot
             | ToNode::Jobs(_)
             | ToNode::FetchCheckpoints { .. }
             | ToNode::Occupancy(_)

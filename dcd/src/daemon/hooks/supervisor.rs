@@ -1,5 +1,5 @@
-//! Runs a prolog or an epilog once, also across restarts of dcd. Its parent is a process of its own, `dcd hook`, which
-//! locks a file while the hook runs and then writes the result there.
+//! Runs a prolog, an epilog or the reboot program once, also across restarts of dcd. Its parent is a process of its own,
+//! `dcd hook`, which locks a file while the hook runs and then writes the result there.
 
 use super::HookCommand;
 use dc_spool::layout::FILE_MODE;

@@ -396,6 +396,8 @@ pub enum ClusterAction {
     },
     Reboot {
         node: NodeId,
+        /// The node may have had this order already.
+        is_repeated: bool,
     },
     /// Run a program of the provider of the kind "command" with this index.
     RunProvider {

@@ -351,7 +351,7 @@ impl Cluster {
         self.resolve_aftercorr(now, out);
         self.resolve_dependencies(now, out);
         self.move_scripts_off_bad_nodes(now, out);
-        ended::expire_ended_jobs(&mut self.tables, now, out);
+        ended::expire_ended_jobs(&mut self.tables, now, |id| self.dependencies.is_epilog_awaited(id), out);
         self.check_controlled_nodes(now, out);
         self.run_scheduling_pass(now, out);
         let requests = end::send_occupancy_orders(&mut self.tables, out);
@@ -364,7 +364,8 @@ impl Cluster {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
         let tables = &self.tables;
-        let first_end = tables.jobs.oldest_ended();
+        let first_end =
+            tables.jobs.oldest_ended().filter(|(_, id)| !self.dependencies.is_epilog_awaited(*id));
         let mut expiry = first_end.map(|(since, _)| since.saturating_add(tables.config.ended_retention_ns));
         if let Some((since, _)) = tables.jobs.oldest_requeueable() {
             expiry = expiry.min(Some(since.saturating_add(tables.config.min_job_age_ns)));

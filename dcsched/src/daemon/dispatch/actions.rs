@@ -161,7 +161,10 @@ impl Daemon {
                 self.links.hold_frames_for_iteration(job);
                 self.queue_for_starter(node, job, &ToStarter::Task(order))
             }
-            ClusterAction::Reboot { node } => self.send_to_node(node, &ToNode::Reboot),
+            ClusterAction::Reboot { node, is_repeated: false } => self.send_to_node(node, &ToNode::Reboot),
+            ClusterAction::Reboot { node, is_repeated: true } => {
+                self.send_to_node(node, &ToNode::RepeatedReboot)
+            }
             ClusterAction::RunProvider { provider, command, nodes } => {
                 let provider = &self.config.command_providers[provider];
                 run_provider_command(&self.core, &self.settings.name, provider, command, &nodes);

@@ -505,7 +505,7 @@ impl FakeClusterNode {
             }
             ToNode::Acknowledge { job, seq, .. } => vec![FakeNodeMessage::Acknowledged(job, seq)],
             ToNode::Close { job, remove, .. } => vec![FakeNodeMessage::Closed(job, remove)],
-            ToNode::Peers { .. } | ToNode::Reboot => Vec::new(),
+            ToNode::Peers { .. } | ToNode::Reboot | ToNode::RepeatedReboot => Vec::new(),
             ToNode::Keys { all, revoked, lines } => vec![FakeNodeMessage::Keys { all, gone: revoked, lines }],
         }
     }

@@ -3,6 +3,7 @@
 //! has the table.
 
 use super::dependencies::{DependencyTracker, has_no_pending_task};
+use super::epilog_waits::{DueEpilog, due_epilog};
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, RunId, Tables};
 use dc_job::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
@@ -125,19 +126,29 @@ impl DependencyTracker {
 
     /// Keeps those tasks of an array waiting whose counterparts have succeeded, but are yet to end their epilogs.
     fn wait_for_epilogs(&mut self, tables: &Tables, id: JobId, tasks: &mut TasksByVerdict) {
-        if tables.occupancies.is_empty() {
+        if tables.occupancies.is_empty() && tables.nodes.have_all_reported() {
             return;
         }
         let Some(array) = tables.jobs().decoded_array(id) else { return };
         for subtask in std::mem::take(&mut tasks.running) {
             let index = array.index(subtask);
-            let task = RunId::new(id, index);
+            let mut must_wait = false;
             for after in aftercorr_dependencies(tables.jobs(), id) {
-                self.epilog_waits.add(tables, task, RunId::new(after.job, index));
+                let counterpart = RunId::new(after.job, index);
+                match due_epilog(tables, counterpart) {
+                    None => continue,
+                    Some(DueEpilog::On(_)) => self.epilog_waits.add(counterpart, RunId::new(id, index)),
+                    // This holds for all tasks, so they are checked again together.
+                    Some(DueEpilog::PossibleOn(_)) => {
+                        self.epilog_waits.add(RunId::of_job(after.job), RunId::of_job(id))
+                    }
+                }
+                must_wait = true;
             }
-            match self.epilog_waits.awaited_by(task) {
-                Some(_) => tasks.waiting.push(subtask),
-                None => tasks.running.push(subtask),
+            if must_wait {
+                tasks.waiting.push(subtask);
+            } else {
+                tasks.running.push(subtask);
             }
         }
     }
@@ -150,7 +161,11 @@ impl DependencyTracker {
             if effects.jobs().is_unfinished(after.job) {
                 self.aftercorr.dependents.entry(after.job).or_default().insert(id);
             } else if !has_failed(effects.jobs(), after.job) && !stays_for_forgotten_job(effects.jobs(), id) {
-                effects.commit(ClusterRecord::WaitOver { job: id, after });
+                let ended = RunId::of_job(after.job);
+                match due_epilog(effects, ended) {
+                    Some(_) => self.epilog_waits.add(ended, RunId::of_job(id)),
+                    None => effects.commit(ClusterRecord::WaitOver { job: id, after }),
+                }
             }
         }
     }

@@ -6,7 +6,7 @@
 
 use super::aftercorr;
 use super::aftercorr::AftercorrTracker;
-use super::epilog_waits::EpilogWaits;
+use super::epilog_waits::{DueEpilog, EpilogWaits, due_epilog};
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, Jobs, RunId, Tables};
@@ -50,6 +50,8 @@ pub(crate) struct DependencyTracker {
 enum DependencyStatus {
     Met,
     NotYet,
+    /// The other job has ended as wanted, and only its epilogs are awaited.
+    MetAfter(DueEpilog),
     /// The dependency will be met at this time.
     MetAt(Tick),
     /// The dependency can never be met, for this reason.
@@ -106,16 +108,48 @@ impl DependencyTracker {
     pub(crate) fn on_occupancy_over(&mut self, tables: &Tables, id: JobId) {
         self.recheck_held_job(tables, id);
         for waiter in self.epilog_waits.take_released(tables, id) {
-            match waiter.task {
-                Some(index) => self.aftercorr.recheck_task(waiter.job, index),
-                None => self.recheck_held_job(tables, waiter.job),
+            self.recheck_waiter(tables, waiter);
+        }
+    }
+
+    /// Queues checks of all that wait for epilogs, since a restarted scheduler now knows which ones are due.
+    pub(crate) fn on_all_nodes_reported(&mut self, tables: &Tables) {
+        for waiter in self.epilog_waits.take_all() {
+            self.recheck_waiter(tables, waiter);
+        }
+    }
+
+    fn recheck_waiter(&mut self, tables: &Tables, waiter: RunId) {
+        match waiter.task {
+            Some(index) => self.aftercorr.recheck_task(waiter.job, index),
+            None => {
+                self.recheck_held_job(tables, waiter.job);
+                self.track_aftercorr(tables, waiter.job);
             }
         }
     }
 
-    /// Whether a job waits for the epilog of a job that it depends on.
-    pub(crate) fn awaits_epilog(&self, id: JobId) -> bool {
-        self.epilog_waits.awaited_by(RunId::of_job(id)).is_some()
+    /// Whether a job or task waits for this job's epilogs, and so still needs to know how it has ended.
+    pub(crate) fn is_epilog_awaited(&self, ended: JobId) -> bool {
+        self.epilog_waits.of_job(ended).next().is_some()
+    }
+
+    /// Records the dependencies on a job that only its epilogs hold up, because a resume is about to replace that job.
+    pub(super) fn end_waits_for_epilogs(&mut self, effects: &mut Effects<'_>, ended: JobId) {
+        let waiters: Vec<JobId> = self.epilog_waits.of_job(ended).map(|(_, waiter)| waiter.job).collect();
+        for id in waiters {
+            let Some(entry) = effects.durable.jobs.get(&id).filter(|entry| entry.end.is_none()) else {
+                continue;
+            };
+            for after in entry.resource_request.waits.after.clone() {
+                if after.job == ended
+                    && matches!(self.dependency_status(effects, id, after), DependencyStatus::MetAfter(_))
+                {
+                    effects.commit(ClusterRecord::WaitOver { job: id, after });
+                    self.recheck_held_job(effects, id);
+                }
+            }
+        }
     }
 
     /// Removes a job from the index of names, before it is renamed or when it ends.
@@ -222,11 +256,11 @@ impl DependencyTracker {
                     record_delay_start(effects, id, after, None)
                 }
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
+                DependencyStatus::MetAfter(_) if !is_over => {
+                    self.epilog_waits.add(RunId::new(after.job, after.task), RunId::of_job(id))
+                }
                 _ => {
                     effects.commit(ClusterRecord::WaitOver { job: id, after });
-                    if after.when != When::After && !is_over {
-                        self.epilog_waits.add(effects, RunId::of_job(id), RunId::new(after.job, after.task));
-                    }
                     if waits.is_any {
                         return;
                     }
@@ -267,7 +301,10 @@ impl DependencyTracker {
             When::AfterNotOk => status.is_some() && status != Some(exit::OK),
         };
         if is_met {
-            return DependencyStatus::Met;
+            return match due_epilog(tables, RunId::new(after.job, after.task)) {
+                Some(epilog) => DependencyStatus::MetAfter(epilog),
+                None => DependencyStatus::Met,
+            };
         }
         let how = match status {
             Some(status) => format!("status {status}"),
@@ -379,13 +416,20 @@ impl DependencyTracker {
                 count if waits.is_any => format!(", or for one of {count} more"),
                 count => format!(", and for {count} more"),
             };
-            return Some(format!("waits for job {} ({after}){others}", after.target_label()));
-        }
-        if let Some((other, node)) = self.epilog_waits.awaited_by(RunId::of_job(id)) {
-            return Some(format!(
-                "waits for the epilog of job {other} on {}",
-                tables.nodes().node_name(node)
-            ));
+            let other = after.target_label();
+            let awaited = match self.dependency_status(tables, id, *after) {
+                DependencyStatus::MetAfter(DueEpilog::On(node)) => {
+                    format!("the epilog of job {other} on {}", tables.nodes().node_name(node))
+                }
+                DependencyStatus::MetAfter(DueEpilog::PossibleOn(node)) => {
+                    format!(
+                        "{} to report whether it runs an epilog of job {other}",
+                        tables.nodes().node_name(node)
+                    )
+                }
+                _ => format!("job {other} ({after})"),
+            };
+            return Some(format!("waits for {awaited}{others}"));
         }
         if waits.is_singleton
             && let Some(first) = self.job_before_singleton(tables, id)

@@ -1,53 +1,55 @@
-//! Jobs and tasks whose dependency is met, while an epilog of the other job is yet to end. As in Slurm they wait for it,
-//! because an epilog may put that job's results in place. No record says so, since no record has the occupancies.
+//! Jobs and tasks that depend on one that has ended, while an epilog of that one may be yet to end. As in Slurm they wait
+//! for it, because an epilog may put results in place. The dependency is recorded as met only afterwards, so a restarted
+//! scheduler finds the wait again.
 
-use crate::cluster::occupancy::OccupancyKey;
 use crate::cluster::{JobId, NodeId, RunId, Tables};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+/// Why the epilogs of a job or task do not count as ended.
+#[derive(Clone, Copy)]
+pub(super) enum DueEpilog {
+    On(NodeId),
+    /// Only the nodes know their epilogs, and this one has not reported since the scheduler's restart.
+    PossibleOn(NodeId),
+}
+
+/// Without a task, `ended` stands for all its tasks.
+pub(super) fn due_epilog(tables: &Tables, ended: RunId) -> Option<DueEpilog> {
+    match tables.occupancies.first_node_of(ended) {
+        Some(node) => Some(DueEpilog::On(node)),
+        None => tables.nodes.unreported().first().copied().map(DueEpilog::PossibleOn),
+    }
+}
 
 #[derive(Clone, Default, Debug)]
 pub(super) struct EpilogWaits {
-    /// The awaited occupancies, by the job or task that waits and by the job that has them.
-    occupancies: BTreeMap<(RunId, JobId), Vec<OccupancyKey>>,
-    /// The keys of `occupancies`, with the awaited job first.
-    waiters: BTreeSet<(JobId, RunId)>,
+    /// The job or task that has ended, and the one that waits for it.
+    waits: BTreeSet<(RunId, RunId)>,
 }
 
 impl EpilogWaits {
-    /// Makes a job or task wait for the epilogs of one that has ended. Without a task, `ended` stands for all its tasks.
-    pub fn add(&mut self, tables: &Tables, waiter: RunId, ended: RunId) {
-        let keys = tables.occupancies.keys_of(ended);
-        if !keys.is_empty() {
-            self.occupancies.entry((waiter, ended.job)).or_default().extend(keys);
-            self.waiters.insert((ended.job, waiter));
-        }
+    pub fn add(&mut self, ended: RunId, waiter: RunId) {
+        self.waits.insert((ended, waiter));
     }
 
-    /// A job whose epilog this job or task waits for, and the node of that epilog.
-    pub fn awaited_by(&self, waiter: RunId) -> Option<(JobId, NodeId)> {
-        let mut waits = self.occupancies.range((waiter, JobId::MIN)..=(waiter, JobId::MAX));
-        let ((_, other), keys) = waits.next()?;
-        let (node, _) = keys.first()?;
-        Some((*other, *node))
+    /// The waits for a job and for its tasks.
+    pub fn of_job(&self, ended: JobId) -> impl Iterator<Item = (RunId, RunId)> {
+        let later = self.waits.range((RunId::of_job(ended), RunId::of_job(JobId::MIN))..);
+        later.copied().take_while(move |(run, _)| run.job == ended)
     }
 
-    /// Drops the occupancies of a job that are over. Returns the jobs and tasks that wait for no other one of it.
-    pub fn take_released(&mut self, tables: &Tables, other: JobId) -> Vec<RunId> {
-        let mut released = Vec::new();
-        for &(job, waiter) in self.waiters.range((other, RunId::of_job(JobId::MIN))..) {
-            if job != other {
-                break;
-            }
-            let Some(keys) = self.occupancies.get_mut(&(waiter, other)) else { continue };
-            keys.retain(|key| tables.occupancies.contains(*key));
-            if keys.is_empty() {
-                released.push(waiter);
-            }
+    /// Ends the waits for those runs of a job that have no epilog left. Returns the waiters.
+    pub fn take_released(&mut self, tables: &Tables, ended: JobId) -> Vec<RunId> {
+        let released: Vec<_> =
+            self.of_job(ended).filter(|(run, _)| due_epilog(tables, *run).is_none()).collect();
+        for wait in &released {
+            self.waits.remove(wait);
         }
-        for &waiter in &released {
-            self.occupancies.remove(&(waiter, other));
-            self.waiters.remove(&(other, waiter));
-        }
-        released
+        released.into_iter().map(|(_, waiter)| waiter).collect()
+    }
+
+    /// Ends all waits. Returns the waiters.
+    pub fn take_all(&mut self) -> Vec<RunId> {
+        std::mem::take(&mut self.waits).into_iter().map(|(_, waiter)| waiter).collect()
     }
 }

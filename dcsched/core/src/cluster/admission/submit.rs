@@ -218,6 +218,11 @@ impl Cluster {
             }
         };
         let done_steps = done_steps_of_previous_run(self.tables.jobs(), job.uuid);
+        if let Some(previous) = self.tables.jobs().job_by_uuid(job.uuid)
+            && matches!(self.tables.jobs().get(previous), Some(view) if view.uid() == job.uid && view.status().is_some())
+        {
+            self.dependencies.end_waits_for_epilogs(&mut self.tables.effects(out), previous);
+        }
         if let Err(id) = ended::forget_previous_run(&mut self.tables, job.uuid, job.uid, out) {
             let text = format!("the same job has not ended yet: dcrun --attach {id} follows it");
             out.push(ClusterAction::Refused { request, status: exit::ALREADY_RUNNING, text });

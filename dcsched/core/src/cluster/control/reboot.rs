@@ -20,8 +20,14 @@ const FAILURE_PREFIX: &str = "reboot failed: ";
 pub(crate) struct RebootTimers {
     /// Since when a draining node is empty, or a rebooting one is awaited.
     since: BTreeMap<NodeId, Tick>,
-    /// Nodes that get their order once the journal's record with this number is durable.
-    unsent: BTreeMap<NodeId, u64>,
+    unsent: BTreeMap<NodeId, UnsentOrder>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct UnsentOrder {
+    /// The order is sent once the journal's record with this number is durable.
+    seq: u64,
+    is_repeated: bool,
 }
 
 impl RebootTimers {
@@ -173,19 +179,24 @@ impl RebootTimers {
         requests
     }
 
-    /// Sends a node its order once the journal is durable, also again if it registers with the boot that it was to end.
+    /// Sends a node its order once the journal is durable.
     pub(crate) fn queue_reboot_order(&mut self, tables: &Tables, node: NodeId) {
+        self.unsent.insert(node, UnsentOrder { seq: tables.journal.seq(), is_repeated: false });
+    }
+
+    /// Sends the order again to a node that registers with the boot that it was to end.
+    pub(crate) fn repeat_reboot_order(&mut self, tables: &Tables, node: NodeId) {
         if is_in_boot_to_end(tables, node) {
-            self.unsent.insert(node, tables.journal.seq());
+            self.unsent.entry(node).or_insert(UnsentOrder { seq: tables.journal.seq(), is_repeated: true });
         }
     }
 
     pub(super) fn send_durable_reboots(&mut self, effects: &mut Effects<'_>) {
-        for (node, seq) in std::mem::take(&mut self.unsent) {
-            if !effects.journal.is_durable(seq) {
-                self.unsent.insert(node, seq);
+        for (node, order) in std::mem::take(&mut self.unsent) {
+            if !effects.journal.is_durable(order.seq) {
+                self.unsent.insert(node, order);
             } else if is_in_boot_to_end(effects, node) {
-                effects.emit(ClusterAction::Reboot { node });
+                effects.emit(ClusterAction::Reboot { node, is_repeated: order.is_repeated });
             }
         }
     }

@@ -35,7 +35,7 @@ impl TestCluster {
     }
 
     fn take_reboots(&mut self) -> Vec<NodeId> {
-        let node = |action| if let ClusterAction::Reboot { node } = action { Some(node) } else { None };
+        let node = |action| if let ClusterAction::Reboot { node, .. } = action { Some(node) } else { None };
         self.take_actions().into_iter().filter_map(node).collect()
     }
 

@@ -209,8 +209,13 @@ fn shorten_old_scripts(tables: &mut Tables, now: Tick) {
 }
 
 /// Forgets ended jobs that are too old, or while there are too many or they take too much memory; the
-/// oldest first.
-pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<ClusterAction>) {
+/// oldest first. This pauses at a job that `is_awaited`.
+pub(crate) fn expire_ended_jobs(
+    tables: &mut Tables,
+    now: Tick,
+    is_awaited: impl Fn(JobId) -> bool,
+    out: &mut Vec<ClusterAction>,
+) {
     let now = tables.jobs().confirmed_time(now);
     shorten_old_scripts(tables, now);
     while let Some((since, id)) = tables.jobs.oldest_ended() {
@@ -219,7 +224,7 @@ pub(crate) fn expire_ended_jobs(tables: &mut Tables, now: Tick, out: &mut Vec<Cl
         // The most recently ended job is always kept.
         let are_large =
             tables.jobs.ended_bytes() > tables.config.ended_bytes_max && tables.jobs.ended_count() > 1;
-        if !is_old && !are_many && !are_large {
+        if (!is_old && !are_many && !are_large) || is_awaited(id) {
             return;
         }
         if !are_many

@@ -348,7 +348,7 @@ impl Cluster {
         }
         self.notify_node_usability(now, node, out);
         self.mark_node_reported(now, node, out);
-        self.reboot_timers.queue_reboot_order(&self.tables, node);
+        self.reboot_timers.repeat_reboot_order(&self.tables, node);
         self.tables.pass.request_pass();
     }
 
@@ -359,6 +359,7 @@ impl Cluster {
             for &id in self.tables.queue_index.jobs_with_cores() {
                 self.tables.jobs.mark_changed(id);
             }
+            self.dependencies.on_all_nodes_reported(&self.tables);
         }
         for id in self.tables.jobs.unreconciled().clone() {
             let requests = abandon_unreported_attempts(&mut self.tables, id, Some(node));

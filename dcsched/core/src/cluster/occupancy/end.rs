@@ -1,6 +1,6 @@
 //! When occupancies end, and what is kept from other jobs until then.
 
-use super::table::OccupancyKey;
+use super::table::{LiveOccupancy, OccupancyKey};
 use crate::cluster::occupancy::{begin, listing};
 use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
@@ -116,10 +116,22 @@ fn awaits_earlier_epilog(tables: &Tables, occupant: RunId) -> bool {
     false
 }
 
+/// Whether a script or task has run before, while a node has yet to report its epilogs to a restarted scheduler.
+fn may_have_unreported_epilog(tables: &Tables, live: &LiveOccupancy) -> bool {
+    if tables.nodes.have_all_reported() || !live.needs_prolog {
+        return false;
+    }
+    let subtask = live.attempt.map_or(SubtaskId(0), |(subtask, _)| subtask);
+    matches!(tables.jobs().get(live.occupant().job), Some(view) if view.interruption(subtask).is_some())
+}
+
 fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
     let Some(live) = tables.occupancies.get(key) else { return };
     let is_of_script = tables.jobs().is_script(live.occupant().job);
-    if is_of_script && !live.is_known_to_node && awaits_earlier_epilog(tables, live.occupant()) {
+    if is_of_script
+        && !live.is_known_to_node
+        && (awaits_earlier_epilog(tables, live.occupant()) || may_have_unreported_epilog(tables, live))
+    {
         // A task's next run waits for all epilogs of its last, which may remove a shared directory.
         tables.occupancies.unsent_begins.insert(key);
         return;

@@ -11,7 +11,7 @@ mod table;
 mod tests;
 
 pub(crate) use launches::HeldLaunches;
-pub(crate) use table::{OccupancyKey, OccupancyTable};
+pub(crate) use table::OccupancyTable;
 
 use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, NodeId, Nodes, RunId};
 use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};

@@ -100,16 +100,12 @@ impl OccupancyTable {
         self.on_node(node).any(|(_, live)| !live.kept.cores.is_empty())
     }
 
-    pub fn contains(&self, key: OccupancyKey) -> bool {
-        self.all.contains_key(&key)
-    }
-
-    /// The occupancies of a task, or of a job with all its tasks.
-    pub fn keys_of(&self, run: RunId) -> Vec<OccupancyKey> {
+    /// A node that a task occupies, or a job with any of its tasks.
+    pub fn first_node_of(&self, run: RunId) -> Option<NodeId> {
         let occupants = if run.task.is_some() { run..=run } else { RunId::all_of(run.job) };
         let first = (*occupants.start(), (NodeId::MIN, 0));
         let last = (*occupants.end(), (NodeId::MAX, u64::MAX));
-        self.by_occupant.range(first..=last).map(|(_, key)| *key).collect()
+        self.by_occupant.range(first..=last).next().map(|(_, (node, _))| *node)
     }
 
     /// Time only moves forward, also across restarts, so no earlier scheduler has used the number.

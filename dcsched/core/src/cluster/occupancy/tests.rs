@@ -1,9 +1,10 @@
 use crate::cluster::tests::{SECOND, TestCluster};
-use crate::cluster::{ClusterAction, ClusterEvent, NodeId};
+use crate::cluster::{Cluster, ClusterAction, ClusterEvent, JobId, NodeId};
 use dc_model::Outcome;
 use dc_model::cluster::occupancy::{
     Occupancy, OccupancyOrder, OccupancyPhase, OccupancyReport, OccupancyState,
 };
+use dc_model::cluster::{ResourceRequest, Waits};
 
 fn state(phase: OccupancyPhase, failure: &str) -> OccupancyState {
     OccupancyState { phase, failure: failure.to_owned() }
@@ -76,4 +77,35 @@ fn a_failed_epilog_is_forgotten_when_the_drain_is_durable() {
     assert_eq!(world.take_occupancy_orders(), []);
     world.wait(SECOND);
     assert_eq!(world.take_occupancy_orders(), [OccupancyOrder::Forget { number }]);
+}
+
+fn submit_dependent(world: &mut TestCluster, waits: &str) -> JobId {
+    let request =
+        ResourceRequest { waits: Waits::parse(waits).unwrap(), detached: true, ..Default::default() };
+    world.submit_with(3, &[1], request)
+}
+
+#[test]
+fn a_dependent_waits_for_the_epilog_across_a_restart() {
+    for waits in ["afterok:1", "afterany:1", "afterok:1?afternotok:2"] {
+        for is_submitted_before in [true, false] {
+            let (mut world, _, occupancy) = TestCluster::in_epilog();
+            let before = is_submitted_before.then(|| submit_dependent(&mut world, waits));
+            // The other job must be known for as long as its epilog is awaited.
+            let ended_jobs_max = if is_submitted_before { 0 } else { 10 };
+            let configure = |cluster: &mut Cluster| cluster.tables.config.ended_jobs_max = ended_jobs_max;
+            let mut world = TestCluster::from_journal_with(world.records, world.now, configure);
+            let job = before.unwrap_or_else(|| submit_dependent(&mut world, waits));
+            world.add_node("b", 4);
+            world.wait(SECOND);
+            assert_eq!(world.nodes_of(job), [], "{waits}: a has not reported");
+            let node =
+                world.add_node_with_hooks(vec![(occupancy.clone(), state(OccupancyPhase::Epilog, ""))]);
+            world.wait(SECOND);
+            assert_eq!(world.nodes_of(job), [], "{waits}: the epilog runs");
+            world.report_phase(node, occupancy.number, state(OccupancyPhase::Done, ""));
+            world.wait(SECOND);
+            assert_eq!(world.nodes_of(job).len(), 1, "{waits}");
+        }
+    }
 }

@@ -69,7 +69,7 @@ impl Status<'_> {
                 {
                     NEVER_SATISFIED_REASON
                 }
-                Hold::No if !waits.after.is_empty() || self.dependencies.awaits_epilog(id) => "Dependency",
+                Hold::No if !waits.after.is_empty() => "Dependency",
                 Hold::No if waits.begin_ns.unwrap_or(0) > self.tables.queue_index.now() => "BeginTime",
                 Hold::No if waits.is_singleton => "Dependency",
                 Hold::No => "None",

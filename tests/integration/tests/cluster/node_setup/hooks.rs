@@ -323,12 +323,13 @@ fn requeued_script_waits_for_its_epilog_across_a_restart() {
 
 #[test]
 fn dependents_wait_for_the_epilog() {
-    for (first, dependent) in [
-        ("", "-d afterok:1"),
-        ("", "-d afterany:1"),
-        ("-a 1", "-d afterok:1"),
-        ("-a 1", "-d afterok:1_1"),
-        ("-a 1", "-a 1 -d aftercorr:1"),
+    for (first, dependent, restarts) in [
+        ("", "-d afterok:1", false),
+        ("", "-d afterany:1", true),
+        ("-a 1", "-d afterok:1", false),
+        ("-a 1", "-d afterok:1_1", true),
+        ("-a 1", "-a 1 -d aftercorr:1", false),
+        ("-a 1", "-a 1 -d aftercorr:1", true),
     ] {
         let mut cluster = OneHostCluster::without_nodes();
         let epilog = "echo begins >>notes; until [ -e go ]; do sleep 0.05; done; echo ends >>notes";
@@ -344,12 +345,62 @@ fn dependents_wait_for_the_epilog() {
         assert_eq!(cluster.run_captured("dcctl", &["release", "1"]).0, 0);
         wait_for_notes(&cluster, 1);
         assert_eq!(submit("echo late >>notes"), Some(0));
+        if restarts {
+            cluster.kill_dcsched();
+            cluster.start_dcsched();
+        }
         // This job needs all of n2, and comes after the dependents unless they wait.
         assert_eq!(sbatch(&cluster, "-W -w n2 --exclusive", "echo beside >>notes"), Some(0));
         fs::write(cluster.path("go"), "").unwrap();
         let notes = wait_for_notes(&cluster, 5);
         assert!(notes.starts_with("begins\nbeside\nends\n"), "{dependent}: {notes}");
     }
+}
+
+#[test]
+fn a_rerun_waits_for_the_last_epilog_across_a_restart_of_dcsched() {
+    for array in ["", "-a 1"] {
+        let mut cluster = OneHostCluster::without_nodes();
+        let epilog =
+            "[ -e left ] && exit; touch left; until [ -e go ]; do sleep 0.05; done; echo epilog >>notes";
+        let lines = hook(&cluster, "epilog", epilog);
+        add_node(&mut cluster, "n1", &lines);
+        let script = "echo run >>notes; [ -e left ] || sleep 600";
+        assert_eq!(sbatch(&cluster, &format!("--requeue {array}"), script), Some(0));
+        wait_for_notes(&cluster, 1);
+        assert_eq!(cluster.run_captured("dcctl", &["drain", "n1"]).0, 0);
+        assert_eq!(cluster.run_captured("dcctl", &["requeue", "1"]).0, 0);
+        until("the epilog", || cluster.path("left").exists().then_some(()));
+        // A job is accepted only when all earlier decisions are on disk.
+        assert_eq!(sbatch(&cluster, "-H", "true"), Some(0));
+        cluster.kill("dcd");
+        cluster.kill_dcsched();
+        cluster.start_dcsched();
+        add_node(&mut cluster, "n2", &lines);
+        assert_eq!(sbatch(&cluster, "-W -w n2", "echo beside >>notes"), Some(0));
+        cluster.spawn("dcd", &["--name", "n1"]);
+        fs::write(cluster.path("go"), "").unwrap();
+        assert_eq!(wait_for_notes(&cluster, 4), "run\nbeside\nepilog\nrun\n", "{array}");
+    }
+}
+
+#[test]
+fn a_restarted_dcd_does_not_repeat_the_reboot_program_and_a_new_order_does() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let program =
+        "echo called >>notes; until [ -e go ]; do sleep 0.05; done; echo \"call $(wc -l <notes)\"; exit 1";
+    let lines = hook(&cluster, "reboot", program);
+    add_node(&mut cluster, "n1", &lines);
+    wait_for_node_state(&cluster, "n1", "up");
+    assert_eq!(cluster.run_captured("dcctl", &["reboot", "n1"]).0, 0);
+    wait_for_notes(&cluster, 1);
+    cluster.kill("dcd");
+    cluster.spawn("dcd", &["--name", "n1"]);
+    fs::write(cluster.path("go"), "").unwrap();
+    let reason = wait_for_node_state(&cluster, "n1", "drained")["reason"].to_string();
+    assert!(reason.contains("exit status 1: call 1"), "{reason}");
+    assert_eq!(cluster.run_captured("dcctl", &["reboot", "n1"]).0, 0);
+    wait_for_notes(&cluster, 2);
 }
 
 #[test]
