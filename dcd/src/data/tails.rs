@@ -94,14 +94,21 @@ impl TailTable {
         Some(tail)
     }
 
-    fn least_used(&self, may_go: impl Fn(&OutputTail) -> bool) -> Option<JobUuid> {
-        self.tails.iter().filter(|(_, it)| may_go(it)).min_by_key(|(_, it)| it.used_at).map(|(job, _)| *job)
+    /// The tail that was used least recently, of the user whose tails weigh most. Those without weight stay.
+    fn least_used(&self, weight: impl Fn(&OutputTail) -> usize) -> Option<JobUuid> {
+        let mut by_owner: BTreeMap<u32, usize> = BTreeMap::new();
+        for tail in self.tails.values() {
+            *by_owner.entry(tail.owner).or_default() += weight(tail);
+        }
+        let (owner, _) = by_owner.into_iter().max_by_key(|(_, weight)| *weight)?;
+        let own = self.tails.iter().filter(|(_, it)| it.owner == owner && weight(it) > 0);
+        own.min_by_key(|(_, it)| it.used_at).map(|(job, _)| *job)
     }
 
     /// Halves the tails that were used least recently, until all fit.
     fn shrink(&mut self) {
         while self.bytes > ALL_TAILS_BYTES_MAX
-            && let Some(tail) = self.least_used(|it| it.bytes > 0).and_then(|job| self.tails.get_mut(&job))
+            && let Some(tail) = self.least_used(|it| it.bytes).and_then(|job| self.tails.get_mut(&job))
         {
             let half = tail.bytes / 2;
             while tail.bytes > half {
@@ -131,7 +138,7 @@ impl OutputTails {
         let mut table = self.lock();
         if table.tails.len() >= TAILS_MAX
             && let Some(tail) =
-                table.least_used(|it| it.commands == 0).and_then(|job| table.tails.remove(&job))
+                table.least_used(|it| usize::from(it.commands == 0)).and_then(|job| table.tails.remove(&job))
         {
             table.bytes -= tail.bytes;
         }
@@ -255,10 +262,14 @@ mod tests {
     #[test]
     fn memory_is_bounded_and_a_reader_learns_of_gaps() {
         let tails = OutputTails::default();
+        let other = tails.writer(JobUuid([99; 16]), 8, true);
+        other.start_at(OutputPosition { starter_incarnation: 1, offset: 0 });
+        other.push(&frame(b"a"), 1);
         for job in (0..40).map(|number| JobUuid([number; 16])) {
             let writer = writer_at(&tails, job, 0);
             (1..=20).for_each(|end| writer.push(&frame(&[0; 64 << 10]), end));
         }
+        assert_eq!(tails.read(JobUuid([99; 16]), 8, None).frames.len(), 1, "another user's output stays");
         let kept: usize = tails.lock().tails.values().flat_map(|it| &it.frames).map(KeptFrame::bytes).sum();
         assert!(kept <= ALL_TAILS_BYTES_MAX && kept == tails.lock().bytes);
         let first = tails.read(JobUuid([39; 16]), 7, None);

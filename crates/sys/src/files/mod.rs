@@ -15,8 +15,8 @@ mod atomic_file;
 mod dir;
 mod disk;
 mod error;
-mod input;
 mod health;
+mod input;
 mod lease;
 mod locked;
 mod private_stream;
@@ -31,10 +31,10 @@ pub use dc_model::syntax::escape::{EscapedText, escaped};
 pub use dir::{DirEntryKind, OpenDir, OpenDirEntry};
 pub use disk::{DiskIo, RealDisk};
 pub use error::{FileError, FileErrorCause, FileOp};
+pub use health::{call_within, free_bytes, is_disk_fault, probe_disk};
 pub use input::{
     INPUT_BYTES_MAX, read_at_most, read_input, read_input_text, read_open_input, refuse_endless_device,
 };
-pub use health::{call_within, free_bytes, is_disk_fault, probe_disk};
 pub use lease::{OpenError, open_after_lease};
 pub use locked::LockedFile;
 pub use private_stream::is_private_stream;

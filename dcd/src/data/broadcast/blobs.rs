@@ -1,12 +1,13 @@
 //! Store of files by content: `blobs/SHA-256` in the state directory, or `blobs/UID-SHA-256` if jobs belong
-//! to several users. Files are verified on arrival; the least recently used are evicted when space runs out.
-//! Jobs get hard links or copies, so eviction does not affect them.
+//! to several users. Files are verified on arrival; the user who has most loses the least recently used
+//! when space runs out. Jobs get hard links or copies, so eviction does not affect them.
 
 use dc_model::cluster::files::hash_to_hex;
 use dc_spool::Spool;
 use dc_starter::transfer::job_files::JOB_FILE_MODE;
 use dc_sys::files::{AtomicFile, FileError, OpenDir, ReadOnlyFile};
 use nix::unistd::geteuid;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -75,23 +76,25 @@ impl BlobStore {
         file.commit(self.name(hash))
     }
 
-    /// Evicts the least recently used files until `bytes` more fit. Also removes files left by killed
-    /// writers.
+    /// Evicts files until `bytes` more of this user fit. Also removes files left by killed writers.
     fn evict_to_fit(&self, bytes: u64) {
-        let mut all: Vec<(SystemTime, u64, PathBuf)> = Vec::new();
+        let mut all: Vec<(SystemTime, u64, Option<u32>, PathBuf)> = Vec::new();
+        let mut taken = BTreeMap::from([(self.user, bytes)]);
         for entry in std::fs::read_dir(&self.root).into_iter().flatten().flatten() {
             let Ok(stat) = entry.metadata() else { continue };
-            all.push((stat.modified().unwrap_or(SystemTime::UNIX_EPOCH), stat.len(), entry.path()));
+            let name = entry.file_name();
+            let user = name.to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
+            *taken.entry(user).or_default() += stat.len();
+            all.push((stat.modified().unwrap_or(SystemTime::UNIX_EPOCH), stat.len(), user, entry.path()));
         }
         all.sort();
-        let mut total: u64 = all.iter().map(|(_, len, _)| *len).sum();
-        for (_, len, path) in all {
-            if total.saturating_add(bytes) <= self.bytes_max {
-                return;
-            }
+        while taken.values().sum::<u64>() > self.bytes_max
+            && let Some(oldest) = (0..all.len()).rev().max_by_key(|position| taken[&all[*position].2])
+        {
+            let (_, len, user, path) = all.remove(oldest);
             // This may hit a file that is being written: its writer gets an error on commit.
             if std::fs::remove_file(&path).is_ok() {
-                total = total.saturating_sub(len);
+                *taken.entry(user).or_default() -= len;
             }
         }
     }
@@ -121,6 +124,20 @@ impl BlobStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_user_with_most_blobs_loses_them() {
+        let tmp = tempfile::tempdir().unwrap();
+        let blobs = BlobStore::new(tmp.path(), 100, true);
+        for (number, uid) in (0..).zip([1, 2, 2, 2, 2, 2]) {
+            let own = blobs.for_user(uid);
+            let mut file = own.create_file(30).unwrap();
+            file.append(&[0; 30]).unwrap();
+            own.commit_file(file, &[number; 32]).unwrap();
+        }
+        assert!(blobs.for_user(1).open(&[0; 32]).is_some());
+        assert_eq!(std::fs::read_dir(tmp.path().join("blobs")).unwrap().count(), 3);
+    }
 
     #[test]
     fn hash_does_not_open_another_users_blob() {

@@ -20,9 +20,9 @@ pub struct ClusterConfig {
     pub client_lost_ns: u64,
     /// The longest time between the signal that stops a job and SIGKILL, in ns.
     pub grace_max_ns: u64,
-    /// Maximum number of ended jobs that are remembered.
+    /// Maximum number of ended jobs that are remembered for each user.
     pub ended_jobs_max: usize,
-    /// Maximum memory for ended jobs, in bytes.
+    /// Maximum memory for each user's ended jobs, in bytes.
     pub ended_bytes_max: u64,
     /// How long an ended job is remembered, in ns.
     pub ended_retention_ns: u64,

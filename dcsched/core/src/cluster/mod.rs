@@ -365,9 +365,9 @@ impl Cluster {
     pub fn next_deadline(&self) -> Option<Tick> {
         let tables = &self.tables;
         let first_end =
-            tables.jobs.oldest_ended().filter(|(_, id)| !self.dependencies.is_epilog_awaited(*id));
+            tables.jobs.ended().oldest().filter(|(_, id)| !self.dependencies.is_epilog_awaited(*id));
         let mut expiry = first_end.map(|(since, _)| since.saturating_add(tables.config.ended_retention_ns));
-        if let Some((since, _)) = tables.jobs.oldest_requeueable() {
+        if let Some((since, _)) = tables.jobs.ended().oldest_requeueable() {
             expiry = expiry.min(Some(since.saturating_add(tables.config.min_job_age_ns)));
         }
         let mut start_time = self.dependencies.next_start_time();

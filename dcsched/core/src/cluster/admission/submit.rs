@@ -90,7 +90,7 @@ fn admit_submission(
     }
     // Steps are exempt from the limit: a running script would continue without the work of a refused srun.
     let is_step = job.resource_request.step.is_some();
-    if !is_step && tables.durable.jobs.len() - tables.jobs.ended_count() >= tables.config.jobs_max {
+    if !is_step && tables.durable.jobs.len() - tables.jobs.ended().count() >= tables.config.jobs_max {
         return Err(
             "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later".to_owned()
         );

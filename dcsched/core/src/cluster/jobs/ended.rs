@@ -4,8 +4,9 @@ use super::{file_protection, resume};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::priority::predict;
-use crate::cluster::state::entries::ReplayedJobState;
+use crate::cluster::state::entries::{JobEntry, ReplayedJobState};
 use crate::cluster::state::job_records::StoredJobRecord;
+use crate::cluster::tables::ended_jobs::{EndedJob, Eviction, Room, Worth};
 use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
@@ -153,16 +154,27 @@ pub(super) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Optio
         Some(end) => end.at.min(now),
         None => now,
     };
-    if entry.kind.is_batch() && tables.config.min_job_age_ns > 0 {
-        tables.jobs.mark_requeueable(at, id);
-    } else {
+    let uid = entry.uid;
+    let worth = worth_of(entry, past.as_ref());
+    let is_requeueable = entry.kind.is_batch() && tables.config.min_job_age_ns > 0;
+    if !is_requeueable {
         shorten_job_record(tables, id, past.as_ref());
     }
     if let Some(live) = tables.jobs.require_live_mut(id) {
         live.set_ended(at, past);
     }
     let bytes = archived_job_bytes(tables.jobs(), id);
-    tables.jobs.add_ended(at, id, bytes);
+    tables.jobs.ended_mut().insert(id, EndedJob { uid, since: at, bytes, worth, is_requeueable });
+}
+
+fn worth_of(entry: &JobEntry, past: Option<&ArchivedJobState>) -> Worth {
+    let has_kept_files = entry.resource_request.waits.awaits_resume;
+    match past {
+        Some(past) if past.status == exit::OK && has_kept_files => Worth::UnmergedResults,
+        Some(past) if past.status == exit::OK => Worth::Success,
+        Some(past) if has_kept_files || entry.is_resumable(past) => Worth::SavedWork,
+        _ => Worth::Failure,
+    }
 }
 
 /// Shortens an ended job's record by dropping the lists that were submitted with it, unless a resume needs them.
@@ -193,23 +205,16 @@ fn archived_job_bytes(jobs: Jobs<'_>, id: JobId) -> u64 {
     bytes as u64 + JOB_OVERHEAD_BYTES
 }
 
-/// Shortens the records of the scripts that ended longer ago than `min_job_age`, and of others while memory is short.
-fn shorten_old_scripts(tables: &mut Tables, now: Tick) {
-    while let Some((since, id)) = tables.jobs.oldest_requeueable() {
-        let is_old = since.saturating_add(tables.config.min_job_age_ns) <= now;
-        if !is_old && tables.jobs.ended_bytes() <= tables.config.ended_bytes_max {
-            return;
-        }
-        let past = tables.jobs.require_live(id).and_then(|live| live.archived.clone());
-        let bytes_before = archived_job_bytes(tables.jobs(), id);
-        shorten_job_record(tables, id, past.as_ref());
-        let bytes_after = archived_job_bytes(tables.jobs(), id);
-        tables.jobs.mark_shortened(since, id, bytes_before, bytes_after);
-    }
+/// Shortens the record of an ended script, which then cannot be requeued.
+fn shorten_script(tables: &mut Tables, id: JobId) {
+    let past = tables.jobs.require_live(id).and_then(|live| live.archived.clone());
+    shorten_job_record(tables, id, past.as_ref());
+    let bytes = archived_job_bytes(tables.jobs(), id);
+    tables.jobs.ended_mut().update(id, |job| *job = EndedJob { bytes, is_requeueable: false, ..*job });
 }
 
-/// Forgets ended jobs that are too old, or while there are too many or they take too much memory; the
-/// oldest first. This pauses at a job that `is_awaited`.
+/// Shortens and forgets the ended jobs that are too old, and then those for which their users have no room. This pauses
+/// at a job that `is_awaited`.
 pub(crate) fn expire_ended_jobs(
     tables: &mut Tables,
     now: Tick,
@@ -217,36 +222,38 @@ pub(crate) fn expire_ended_jobs(
     out: &mut Vec<ClusterAction>,
 ) {
     let now = tables.jobs().confirmed_time(now);
-    shorten_old_scripts(tables, now);
-    while let Some((since, id)) = tables.jobs.oldest_ended() {
-        let is_old = since.saturating_add(tables.config.ended_retention_ns) <= now;
-        let are_many = tables.jobs.ended_count() > tables.config.ended_jobs_max;
-        // The most recently ended job is always kept.
-        let are_large =
-            tables.jobs.ended_bytes() > tables.config.ended_bytes_max && tables.jobs.ended_count() > 1;
-        if (!is_old && !are_many && !are_large) || is_awaited(id) {
-            return;
+    while let Some((since, id)) = tables.jobs.ended().oldest_requeueable()
+        && since.saturating_add(tables.config.min_job_age_ns) <= now
+    {
+        shorten_script(tables, id);
+    }
+    while let Some((since, id)) = tables.jobs.ended().oldest()
+        && since.saturating_add(tables.config.ended_retention_ns) <= now
+        && !is_awaited(id)
+    {
+        if tables.config.ended_retention_ns > 0 && tables.jobs().awaits_its_scripts_rerun(id) {
+            tables.jobs.ended_mut().update(id, |job| job.since = now);
+        } else {
+            forget_job_and_files(tables, id, out);
         }
-        if !are_many
-            && !are_large
-            && tables.config.ended_retention_ns > 0
-            && tables.jobs().awaits_its_scripts_rerun(id)
-        {
-            tables.jobs.renew_ended(now, since, id);
-            continue;
+    }
+    let limit = Room { jobs: tables.config.ended_jobs_max as u64, bytes: tables.config.ended_bytes_max };
+    while let Some(eviction) = tables.jobs.ended_mut().next_eviction(limit) {
+        match eviction {
+            Eviction::Shorten(id) => shorten_script(tables, id),
+            Eviction::Forget(id) if is_awaited(id) => break,
+            Eviction::Forget(id) => forget_job_and_files(tables, id, out),
         }
-        resume::remove_kept_files(tables.jobs(), id, out);
-        forget_job(tables, since, id, out);
     }
 }
 
-pub(super) fn remove_from_archive(tables: &mut Tables, since: Tick, id: JobId) {
-    let bytes = archived_job_bytes(tables.jobs(), id);
-    tables.jobs.remove_ended(since, id, bytes);
+fn forget_job_and_files(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    resume::remove_kept_files(tables.jobs(), id, out);
+    forget_job(tables, id, out);
 }
 
-fn forget_job(tables: &mut Tables, since: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-    remove_from_archive(tables, since, id);
+fn forget_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    tables.jobs.ended_mut().remove(id);
     tables.jobs.remove(id);
     tables.commit_record(ClusterRecord::Forgotten { job: id }, out);
 }
@@ -265,8 +272,10 @@ pub(crate) fn forget_previous_run(
     if !matches!(tables.jobs().require_entry(id), Some(entry) if entry.uid == uid) {
         return Err(id);
     }
-    let Some(since) = tables.jobs.ended_since(id) else { return Err(id) };
-    forget_job(tables, since, id, out);
+    if tables.jobs.ended().get(id).is_none() {
+        return Err(id);
+    }
+    forget_job(tables, id, out);
     Ok(())
 }
 

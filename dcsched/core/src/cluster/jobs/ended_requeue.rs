@@ -1,7 +1,6 @@
 //! Requeues scripts and tasks that have ended. They begin anew under their old numbers, and jobs that have acted on
 //! their ends are not called back. docs/design/cluster-states.md has the rules.
 
-use super::ended;
 use crate::cluster::admission::aftercorr;
 use crate::cluster::allocations::allocation;
 use crate::cluster::priority::amounts::QueuedAmounts;
@@ -38,7 +37,7 @@ impl Jobs<'_> {
     /// Whether an ended job still has all that it was submitted with.
     fn has_whole_record(self, id: JobId) -> bool {
         let Some(view) = self.get(id) else { return false };
-        if !self.jobs.is_requeueable(view.ended_at().unwrap_or(0), id) {
+        if !matches!(self.jobs.ended().get(id), Some(job) if job.is_requeueable) {
             return false;
         }
         let Some(shorten_record) = self.jobs.record_shortener() else { return true };
@@ -152,12 +151,11 @@ pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<S
 /// Takes a job out of the archive, and gives it its state machine back.
 fn restore_job(tables: &mut Tables, id: JobId) -> Option<()> {
     let view = tables.jobs().require(id)?;
-    let ended_at = view.ended_at()?;
     let subscriber_count = view.subscriber_count();
     let has_allocation = view.resource_request().own_allocation.is_some();
     let state = view.archived()?.decode().ok()?;
     let spec = tables.jobs().spec_of(id)?.into_owned();
-    ended::remove_from_archive(tables, ended_at, id);
+    tables.jobs.ended_mut().remove(id);
     let mut live = LiveJob::new(Job::from_durable(spec, state));
     live.subscriber_count = subscriber_count;
     tables.jobs.insert(id, live);

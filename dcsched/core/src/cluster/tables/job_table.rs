@@ -1,5 +1,6 @@
 //! The live half of all jobs, and the sets that index them. The durable half is in the journalled state.
 
+use super::ended_jobs::EndedJobs;
 use super::job_map::JobMap;
 use super::lookups::{FailedLookups, Missing};
 use crate::cluster::moves::history::{MoveHistory, MovedJobs};
@@ -25,11 +26,7 @@ pub(crate) struct JobTable {
     scripts_to_check: BTreeSet<JobId>,
     /// Jobs with a deadline, ordered by [`LiveJob::next_deadline`].
     deadlines: BTreeSet<(Tick, JobId)>,
-    ended: BTreeSet<(Tick, JobId)>,
-    /// Those of the ended jobs that are scripts, and keep their whole records for a requeue.
-    requeueable: BTreeSet<(Tick, JobId)>,
-    /// The memory that ended jobs use.
-    ended_bytes: u64,
+    ended: EndedJobs,
     checkpoints: CheckpointProgressMap,
     moved: MovedJobs,
     decode_spec: Option<DecodeSpecFn>,
@@ -91,7 +88,7 @@ impl JobTable {
 
     #[inline]
     pub fn unfinished_count(&self) -> usize {
-        self.live.len() - self.ended.len()
+        self.live.len() - self.ended.count()
     }
 
     #[inline]
@@ -336,76 +333,23 @@ impl JobTable {
     }
 }
 
-// Jobs that have ended, each with the time since which it is kept.
+// Jobs that have ended.
 impl JobTable {
     #[inline]
-    pub fn ended_count(&self) -> usize {
-        self.ended.len()
+    pub fn ended(&self) -> &EndedJobs {
+        &self.ended
     }
 
     #[inline]
-    pub fn ended_bytes(&self) -> u64 {
-        self.ended_bytes
-    }
-
-    #[inline]
-    pub fn oldest_ended(&self) -> Option<(Tick, JobId)> {
-        self.ended.first().copied()
-    }
-
-    pub fn ended_since(&self, id: JobId) -> Option<Tick> {
-        let (since, _) = self.ended.iter().find(|(_, ended)| *ended == id)?;
-        Some(*since)
-    }
-
-    #[inline]
-    pub fn add_ended(&mut self, since: Tick, id: JobId, bytes: u64) {
-        self.ended.insert((since, id));
-        self.ended_bytes += bytes;
-    }
-
-    #[inline]
-    pub fn remove_ended(&mut self, since: Tick, id: JobId, bytes: u64) {
-        self.ended_bytes -= bytes;
-        self.ended.remove(&(since, id));
-        self.requeueable.remove(&(since, id));
-    }
-
-    /// Keeps an ended job for as long as if it had ended at `now`.
-    #[inline]
-    pub fn renew_ended(&mut self, now: Tick, since: Tick, id: JobId) {
-        self.ended.remove(&(since, id));
-        self.ended.insert((now, id));
+    pub fn ended_mut(&mut self) -> &mut EndedJobs {
+        &mut self.ended
     }
 
     pub fn correct_end_times(&mut self, correct: impl Fn(Tick) -> Tick) {
-        for by_end in [&mut self.ended, &mut self.requeueable] {
-            *by_end = by_end.iter().map(|(at, id)| (correct(*at), *id)).collect();
-        }
+        self.ended.correct_times(&correct);
         for live in self.live.values_mut() {
             live.ended_at = live.ended_at.map(&correct);
         }
-    }
-
-    #[inline]
-    pub fn is_requeueable(&self, since: Tick, id: JobId) -> bool {
-        self.requeueable.contains(&(since, id))
-    }
-
-    #[inline]
-    pub fn oldest_requeueable(&self) -> Option<(Tick, JobId)> {
-        self.requeueable.first().copied()
-    }
-
-    #[inline]
-    pub fn mark_requeueable(&mut self, since: Tick, id: JobId) {
-        self.requeueable.insert((since, id));
-    }
-
-    /// Notes that an ended script has lost its whole record, and with it some of its memory.
-    pub fn mark_shortened(&mut self, since: Tick, id: JobId, bytes_before: u64, bytes_after: u64) {
-        self.requeueable.remove(&(since, id));
-        self.ended_bytes = self.ended_bytes - bytes_before + bytes_after;
     }
 
     #[inline]

@@ -2,6 +2,7 @@
 //! components of [`super::Cluster`], and nothing here passes an event to a job.
 
 mod effects;
+pub(super) mod ended_jobs;
 pub(super) mod job_map;
 mod job_table;
 mod journal;

@@ -124,6 +124,23 @@ fn archive_of_ended_jobs_is_shortened_and_bounded() {
 }
 
 #[test]
+fn a_failure_with_a_finished_subtask_outlasts_later_ended_jobs() {
+    let mut world = TestCluster::new();
+    world.cluster = Cluster::new(ClusterConfig { ended_jobs_max: 3, ..ClusterConfig::default() });
+    world.step(ClusterEvent::Start);
+    world.add_node("a", 2);
+    let failed = world.submit(1, &[1, 1]);
+    world.end_attempt(failed, 0, Outcome::Exited(0));
+    world.end_attempt(failed, 1, Outcome::Exited(1));
+    for key in 2..12 {
+        let job = world.submit(key, &[1]);
+        world.end_attempt(job, 0, Outcome::Exited(key % 2));
+    }
+    assert_eq!(world.cluster.jobs().all().count(), 3);
+    assert!(world.cluster.jobs().get(failed).is_some());
+}
+
+#[test]
 fn standby_archives_ended_jobs_like_its_leader() {
     let new = || {
         Cluster::new(ClusterConfig::default())
