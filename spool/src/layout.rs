@@ -20,6 +20,8 @@ pub const DOMAIN_FILE: &str = "domain";
 pub const BCAST_DIR: &str = "bcast";
 /// Input of `--map` from pipes, and the mappers' sorted output for `--reducers`.
 pub const MAP_DIR: &str = "map";
+/// In the job that merges a detached one: a directory like a job's own, with copies of the results.
+pub const MERGE_DIR: &str = "merge";
 /// The directory with the snapshots of named arrays, and with the list of their checkpoints.
 pub const ARRAY_DIR: &str = "arrays";
 pub const SNAPSHOTS_PREFIX: &str = "snapshots-";

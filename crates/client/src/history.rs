@@ -149,7 +149,8 @@ pub struct LoggedJob {
 }
 
 impl LoggedJob {
-    fn can_resume(&self) -> bool {
+    #[must_use]
+    pub fn can_resume(&self) -> bool {
         let state = self.progress.map(|progress| progress.state);
         let has_work = if self.id.is_some() { self.has_resumable_work } else { self.has_files };
         has_work && !matches!(state, Some(JobRunState::Done | JobRunState::Running))

@@ -191,6 +191,13 @@ impl RowFile {
     }
 }
 
+impl ResultStore {
+    /// Removes the copy that [`RowFile::restore`] has made.
+    pub fn remove_restored(&self, subtask: SubtaskId) -> Result<(), FileError> {
+        self.dir.remove(crate::layout::result(subtask, KEPT_ATTEMPT)).map(drop)
+    }
+}
+
 /// A file of rows that is being written. It appears only when it is committed.
 #[derive(Debug)]
 pub struct RowFileWriter {

@@ -76,6 +76,9 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
             Some(layout::BCAST_DIR | layout::MAP_DIR | layout::ARRAY_DIR) if is_dir => {
                 remove_own_files(dir, &entry, &mut left, |_| true)?
             }
+            Some(layout::MERGE_DIR) if is_dir => {
+                left.extend(remove(&dir.subdir(&entry.name)?, None)?.foreign_files)
+            }
             Some(layout::SLURM_COMMANDS_DIR) if is_dir => {
                 let links = dir.subdir(&entry.name)?;
                 dc_model::slurm::EMULATED_COMMANDS
@@ -107,6 +110,7 @@ pub(super) fn may_be_leftover(entry: &OpenDirEntry) -> bool {
         layout::BCAST_DIR,
         layout::MAP_DIR,
         layout::ARRAY_DIR,
+        layout::MERGE_DIR,
         layout::SLURM_COMMANDS_DIR,
     ]
     .iter()

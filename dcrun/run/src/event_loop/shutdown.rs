@@ -62,7 +62,7 @@ impl<B: Backend> RunLoop<B> {
         }
         if let Some(sweep) = SweepResults::of_job(&reporter.record, &reporter.job.durable().subtasks)
             && (options.merges.is_empty() || job_status != exit::OK && sweep.done().is_empty())
-            && let Some(note) = sweep.save_at_end(None)
+            && let Some(note) = sweep.save_at_end(None, job_status == exit::OK)
         {
             reporter.print_unless_quiet(note);
         }
@@ -72,9 +72,8 @@ impl<B: Backend> RunLoop<B> {
         self.backend.close(job_status);
         self.save_cost_model();
         let cut = self.drain_output();
-        if is_partial && cut.is_none() {
-            self.merge_partial();
-        } else if !self.is_resumable && job_status != exit::OK && cut.is_none() {
+        let is_merged = is_partial && cut.is_none() && self.merge_partial() == exit::OK;
+        if !is_merged && !self.is_resumable && job_status != exit::OK && cut.is_none() {
             self.save_results_of_failed_sweep();
         }
         let saved = self.save_subtask_times(job_status);

@@ -173,13 +173,19 @@ impl ResultMerger {
             ResultStore::open(&self.dir, self.job).map_err(|e| MergeFailure::from_merge_error(e.into()))?;
         let mut merged = Vec::new();
         if let Some(sweep) = &self.sweep {
-            merged.extend(sweep.save_at_end(Some(&results)).map(MergedTarget::NotSaved));
             let restored = sweep.restore_kept(&results, &mut self.parts, self.sheet.as_mut());
             restored
                 .map_err(|error| MergeFailure::local(crate::rerun::RerunError::Rows(error).to_string()))?;
         }
         for target in &self.targets {
             merged.push(self.merge_target(target, &results)?);
+        }
+        // This comes last, so that a merge that fails leaves nothing in the home directory.
+        if let Some(sweep) = &self.sweep {
+            merged.extend(sweep.save_at_end(Some(&results), self.is_complete).map(MergedTarget::NotSaved));
+            if !self.is_complete {
+                sweep.remove_restored(&results);
+            }
         }
         Ok(merged)
     }

@@ -188,8 +188,10 @@ impl<'a> EndedJob<'a> {
             return self.save_done_tasks();
         }
         let path = self.saved.file("done");
-        let saved_count = RowFile::open(&path).ok().map(|file| file.rows().len());
-        let remains = self.remains()?;
+        // A sweep that has made room for later ones has lost both of its files.
+        let has_rows_file = self.saved.file("rows").exists();
+        let saved_count = RowFile::open(&path).ok().map(|file| file.rows().len()).filter(|_| has_rows_file);
+        let remains = if has_rows_file { self.remains()? } else { None };
         let sweep =
             remains.as_ref().and_then(|remains| SweepResults::of_job(&remains.record, &remains.states));
         let Some((mut remains, sweep)) = remains.zip(sweep) else {
@@ -279,5 +281,6 @@ pub(crate) fn write_partial_tables(
             table.rows.len()
         ));
     }
+    sweep.remove_restored(&results);
     Ok(())
 }

@@ -2,12 +2,14 @@
 
 use super::RerunError;
 use super::done_rows::EndedJob;
-use super::environment::Variables;
+use super::environment::{self, Variables};
 use super::store::{self, Reruns, SavedJob};
-use crate::naming::{JobResolver, NamedJob, NamingError, Purpose};
+use crate::history;
+use crate::naming::{JobResolver, LAST, NamedJob, NamingError, Purpose};
 use crate::prepare::ProcessEnv;
 use crate::request::SchedulerChoice;
 use crate::reuse::RunEnd;
+use dc_client::history::JobLogPath;
 use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
 use dc_model::cluster::query::detail::{JobDetailFilter, NEVER_SATISFIED_REASON};
@@ -23,40 +25,87 @@ pub(super) fn enter_saved_job(
     at: &ProcessEnv,
 ) -> Result<SavedJob, RerunError> {
     let text = word.to_string_lossy();
-    // The store remembers a local job for longer than the job log does.
+    // The store remembers a job for longer than the job log and the scheduler do.
     let local = store::jobs_mentioning(&format!("\"uuid\":\"{text}")).pop();
     let job = match local.filter(|job| job.id.is_none() && job.label() == text) {
-        Some(job) => job,
-        None => {
-            let saved = resolve_uuid(word, sched, at)?.and_then(|uuid| store::find(&uuid.to_string()));
-            saved.ok_or_else(|| RerunError::NotSaved { job: text.into_owned() })?
-        }
+        Some(job) => Some(job),
+        None => find_saved_job(word, sched, at)?,
     };
+    let job = job.ok_or_else(|| RerunError::NotSaved { job: text.into_owned() })?;
     let cwd = PathBuf::from(job.cwd.clone());
     std::env::set_current_dir(&cwd).map_err(RerunError::file(cwd))?;
     Ok(job)
 }
 
-fn resolve_uuid(
+fn find_saved_job(
     word: &OsStr,
     sched: &SchedulerChoice,
     at: &ProcessEnv,
-) -> Result<Option<JobUuid>, RerunError> {
+) -> Result<Option<SavedJob>, RerunError> {
+    let find = |uuid: JobUuid| store::find(&uuid.to_string());
     let mut resolver = JobResolver::for_dcrun(sched, at);
-    let job = match resolver.resolve(word, Purpose::Repeat)? {
-        NamedJob::Identified(job) => return Ok(Some(job.uuid)),
-        NamedJob::Numbered(job) => resolver.without_step(job)?,
+    let job = match resolver.resolve(word, Purpose::Repeat) {
+        Ok(NamedJob::Identified(job)) => return Ok(find(job.uuid)),
+        Ok(NamedJob::Numbered(job)) => resolver.without_step(job)?,
+        Err(error @ NamingError::NoSuchJob(_)) if word == LAST => {
+            return Ok(Some(latest_forgotten_job(at).ok_or(error)?));
+        }
+        Err(error) => return Err(error.into()),
     };
     let id = crate::named_task::whole_job(&job, "--rerun", "that runs each task again that has failed")?;
+    let target = resolver.scheduler()?;
     let connection = resolver.require_connection()?;
-    if let Some(row) = connection.list_jobs(vec![id], true, &())?.first() {
-        return Ok(Some(row.uuid));
+    // A scheduler that was restored from a backup may have given the number to another user's job.
+    let own_uid = nix::unistd::getuid().as_raw();
+    let (uuid, is_own) = match connection.list_jobs(vec![id], true, &())?.first() {
+        Some(row) => (Some(row.uuid), row.uid == own_uid),
+        None => {
+            let uuid = from_history(connection, id)?.map(|job| job.uuid);
+            (uuid, uuid.is_some())
+        }
+    };
+    if let Some(job) = uuid.and_then(find) {
+        return Ok(Some(job));
     }
-    if connection.job_history(RunId::of_job(JobId(id)), false)?.is_none() {
+    if is_own {
+        return Ok(None);
+    }
+    let saved = saved_with_number(id, &target);
+    if saved.is_none() && connection.job_history(RunId::of_job(JobId(id)), false)?.is_none() && uuid.is_none()
+    {
         let text = format!("job {id} is unknown to the scheduler: dcacct lists the jobs that have ended");
         return Err(NamingError::NoSuchJob(text).into());
     }
-    Ok(from_history(connection, id)?.map(|job| job.uuid))
+    Ok(saved)
+}
+
+/// The latest saved job to which this scheduler has given this number.
+fn saved_with_number(id: u64, target: &SchedulerTarget) -> Option<SavedJob> {
+    let is_its_job = |job: &SavedJob| {
+        let own = environment::for_rerun(job, &[]).and_then(|saved| scheduler_of(job, &saved.variables));
+        job.id == Some(id) && matches!(own, Ok(own) if own.display_address() == target.display_address())
+    };
+    store::jobs_mentioning(&format!("\"id\":{id},")).into_iter().rfind(is_its_job)
+}
+
+/// The latest job of the working directory, if it has left the job log, and if it is known what it has done.
+fn latest_forgotten_job(at: &ProcessEnv) -> Option<SavedJob> {
+    let cwd = serde_json::to_string(&JobLogPath::from(at.cwd.as_path())).ok()?;
+    let job = store::jobs_mentioning(&format!("\"cwd\":{cwd},")).pop()?;
+    // A job that the log still has belongs to another host, where it may be running.
+    let is_logged = history::read_job_log_of_all_hosts(at).iter().any(|logged| logged.uuid == job.uuid);
+    if job.has_rows && !is_logged { Some(job) } else { None }
+}
+
+fn scheduler_of(job: &SavedJob, variables: &Variables) -> Result<SchedulerTarget, RerunError> {
+    let named = match &job.scheduler {
+        Some(address) => SchedulerAddressSource::FromOption(address),
+        None => SchedulerAddressSource::FromEnvOrConfig,
+    };
+    let var = |name: &str| variables.get(OsStr::new(name)).cloned();
+    let cwd = PathBuf::from(job.cwd.clone());
+    let target = SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &cwd)?;
+    Ok(target.ok_or(NamingError::NoScheduler)?)
 }
 
 /// A job as its scheduler knows it.
@@ -113,15 +162,7 @@ impl JobScheduler {
         if job.id.is_none() {
             return Ok(None);
         }
-        let named = match &job.scheduler {
-            Some(address) => SchedulerAddressSource::FromOption(address),
-            None => SchedulerAddressSource::FromEnvOrConfig,
-        };
-        let var = |name: &str| variables.get(OsStr::new(name)).cloned();
-        let cwd = PathBuf::from(job.cwd.clone());
-        let target = SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &cwd)?;
-        let target = target.ok_or(NamingError::NoScheduler)?;
-        Ok(Some(Self::connect_to(target)?))
+        Ok(Some(Self::connect_to(scheduler_of(job, variables)?)?))
     }
 
     fn connect_to(target: SchedulerTarget) -> Result<Self, ClusterError> {

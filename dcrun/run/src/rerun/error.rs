@@ -40,6 +40,10 @@ pub enum RerunError {
         "{file} has changed, and a resume runs the old one: dcrun --rerun {job} takes the new one, and --force resumes"
     )]
     ChangedCopy { job: String, file: String },
+    #[error(
+        "the results that this job has kept from an earlier one have gone to its rerun, or have expired: use dcrun --rerun"
+    )]
+    KeptResultsGone,
     #[error("{option} cannot be changed by a rerun{of}: start a new job")]
     FixedOption { option: String, of: &'static str },
     #[error("job {job} depends on job {other}, which has failed: dcrun --rerun {other} runs both")]

@@ -14,6 +14,7 @@ mod launch;
 mod order;
 mod recording;
 mod results;
+mod room;
 mod store;
 mod sweep;
 
@@ -27,6 +28,6 @@ pub use recording::{Recording, row_key};
 pub(crate) use recording::{
     check_not_replaced, check_resume, copied_files, rerun_command, save_renewed_sources,
 };
-pub(crate) use results::{SweepResults, forget_done_rows};
+pub(crate) use results::{SweepResults, check_kept_results, forget_done_rows};
 pub(crate) use store::Reruns;
 pub(crate) use sweep::record_dcrun_job;

@@ -2,7 +2,7 @@
 
 use super::kept_rows::{KeptRows, RowFate, final_rows};
 use super::store::{self, SavedInput, SavedJob};
-use super::{RerunError, RerunOrder, environment, followers};
+use super::{RerunError, RerunOrder, environment, followers, room};
 use crate::prepare::kernel::program::find_wrapped_program;
 use crate::reuse::{Change, HashedFile, RunEnd, SourceCheck, Sources};
 use dc_client::SchedulerTarget;
@@ -40,6 +40,8 @@ pub struct Recording {
     /// The job that this one reruns, and the order for that.
     earlier: Option<(SavedJob, &'static RerunOrder)>,
     is_saved: bool,
+    /// Whether the job has taken over rows of an earlier one.
+    keeps_rows: bool,
     /// The encoded [`Sources`] of the job.
     sources: Vec<u8>,
     /// The files of `--bcast`.
@@ -58,8 +60,15 @@ impl Recording {
             return Ok(None);
         }
         let Some(job) = describe_own_command(command, uuid, waits, days.max(1)) else { return Ok(None) };
-        let mut recording =
-            Self { job, earlier: None, is_saved: false, sources: Vec::new(), sent: Vec::new(), _claim: None };
+        let mut recording = Self {
+            job,
+            earlier: None,
+            is_saved: false,
+            keeps_rows: false,
+            sources: Vec::new(),
+            sent: Vec::new(),
+            _claim: None,
+        };
         let Some(order) = order else { return Ok(Some(recording)) };
         let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
         recording._claim = Some(earlier.claim_rerun()?);
@@ -188,7 +197,7 @@ impl Recording {
         let stdin = &record.options.streams.original_stdin;
         let hashed = [self.job.programs.as_slice(), &self.job.copied].concat();
         let mut check = SourceCheck::new(record, earlier.sources(), end, &hashed, stdin);
-        let keeps_nothing = order.all || !earlier.has_rows;
+        let keeps_nothing = order.all || !earlier.has_rows || !earlier.file("rows").exists();
         let mut files = None;
         if !keeps_nothing {
             files = Some([RowFile::open(&earlier.file("rows"))?, RowFile::open(&earlier.file("done"))?]);
@@ -233,7 +242,7 @@ impl Recording {
             order.say(&format!("rerun of job {label}: keeps nothing, and runs {}", count(rows.len())));
             return Ok(vec![false; rows.len()]);
         }
-        let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
+        let mut writer = self.create_rows_file()?;
         let mut outdated = 0;
         for (&(number, key), fate) in rows.iter().zip(&kept.fates) {
             let RowFate::Kept(position) = *fate else {
@@ -246,6 +255,7 @@ impl Recording {
             writer.push_copy(Row { key, number, state }, file, stored)?;
         }
         writer.commit(true)?;
+        self.keeps_rows = kept.count() > 0;
         order.say(&format!("rerun of job {label}: keeps {}{}", count(kept.count()), kept.describe_running()));
         kept.first_change.iter().for_each(|change| order.say(&change.to_string()));
         if kept.dropped > 0 {
@@ -260,9 +270,15 @@ impl Recording {
         Ok(kept.fates.iter().map(|fate| matches!(fate, RowFate::Kept(_))).collect())
     }
 
-    fn write_new_rows(&self, rows: &[(u32, u128)]) -> Result<(), RerunError> {
+    fn create_rows_file(&self) -> Result<RowFileWriter, RerunError> {
         store::make_directory(&self.job.directory)?;
-        let mut writer = RowFileWriter::create(&self.job.file("rows"))?;
+        let replaced = self.job.replaces.as_deref().unwrap_or_default();
+        store::write_private(&self.job.file(room::UNFINISHED), replaced.as_bytes())?;
+        Ok(RowFileWriter::create(&self.job.file("rows"))?)
+    }
+
+    fn write_new_rows(&self, rows: &[(u32, u128)]) -> Result<(), RerunError> {
+        let mut writer = self.create_rows_file()?;
         for &(number, key) in rows {
             writer.push(Row { key, number, state: RowState::ToRun })?;
         }
@@ -299,6 +315,9 @@ impl Recording {
             store::write_private(&self.job.file("sources"), &self.sources).ok()?;
         }
         self.job.append().ok()?;
+        if let Some(replaced) = self.job.replaces.as_deref().filter(|_| self.keeps_rows) {
+            room::release_replaced(replaced);
+        }
         if let Some((earlier, order)) = &self.earlier
             && !order.is_follower
             && let Err(error) = followers::rerun_followers(earlier, &self.job, order)
@@ -312,8 +331,9 @@ impl Recording {
 impl Drop for Recording {
     fn drop(&mut self) {
         if !self.is_saved {
-            let _ = std::fs::remove_file(self.job.file("rows"));
-            let _ = std::fs::remove_file(self.job.file("script"));
+            for extension in ["rows", room::UNFINISHED, "script"] {
+                let _ = std::fs::remove_file(self.job.file(extension));
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The results of a sweep across its reruns: those that a merge takes from earlier jobs, and those that it saves.
 
+use super::{RerunError, room};
 use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_merge::{MergePart, TableMergeInput};
 use dc_model::SubtaskId;
@@ -93,7 +94,7 @@ impl SweepResults {
     }
 
     /// Saves the rows of a job that ends. Returns a note for the user if they are not saved.
-    pub(crate) fn save_at_end(&self, results: Option<&ResultStore>) -> Option<String> {
+    pub(crate) fn save_at_end(&self, results: Option<&ResultStore>, has_succeeded: bool) -> Option<String> {
         // An operator who attaches must leave no file in the owner's directory.
         let own_uid = nix::unistd::geteuid().as_raw();
         if std::os::unix::fs::MetadataExt::uid(&self.rows_file.metadata().ok()?) != own_uid {
@@ -101,12 +102,35 @@ impl SweepResults {
         }
         let bytes: u64 = self.done.iter().filter_map(|part| part.committed).map(|(_, meta)| meta.len).sum();
         let why = if bytes > SAVED_BYTES_MAX {
-            format!("they exceed {} MiB; --keep keeps them", SAVED_BYTES_MAX >> 20)
+            Some(format!("they exceed {} MiB; --keep keeps them", SAVED_BYTES_MAX >> 20))
+        } else if has_succeeded || room::has_room_for_failure(&self.rows_file, bytes, room::STORE_BYTES_MAX) {
+            self.save(results).err().map(|error| error.to_string())
         } else {
-            self.save(results).err()?.to_string()
+            Some(format!("those of failed sweeps would exceed {} GiB", room::STORE_BYTES_MAX >> 30))
         };
-        Some(format!("the results are not saved for --rerun: {why}"))
+        if has_succeeded {
+            room::on_succeeded(&self.rows_file, room::STORE_BYTES_MAX);
+        }
+        Some(format!("the results are not saved for --rerun: {}", why?))
     }
+
+    /// Removes what [`Self::restore_kept`] has copied into a job's directory that stays.
+    pub(crate) fn remove_restored(&self, results: &ResultStore) {
+        for part in &self.left_out {
+            // A copy that stays only takes room.
+            let _ = results.remove_restored(part.subtask);
+        }
+    }
+}
+
+/// Refuses to resume a rerun that could not merge the rows that it has kept.
+pub(crate) fn check_kept_results(record: &JobRecord) -> Result<(), RerunError> {
+    let options = &record.options;
+    let rows_file = Path::new(OsStr::from_bytes(&options.rows_file));
+    if options.has_kept_rows && !options.merges.is_empty() && !rows_file.exists() {
+        return Err(RerunError::KeptResultsGone);
+    }
+    Ok(())
 }
 
 /// Removes the saved rows of a job whose resume computes some of them again.

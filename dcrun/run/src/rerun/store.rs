@@ -99,7 +99,14 @@ impl SavedJob {
         // The first newline ends a line that a crash has torn.
         let line = [&b"\n"[..], &serde_json::to_vec(self)?, b"\n"].concat();
         let path = self.directory.join(JOBS_FILE);
-        File::options().append(true).create(true).mode(0o600).open(path)?.write_all(&line)
+        let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
+        file.write_all(&line)?;
+        // The earlier job's results are about to go, and only this line leads to their copies.
+        if self.replaces.is_some() {
+            file.sync_data()?;
+            File::open(&self.directory)?.sync_all()?;
+        }
+        Ok(())
     }
 }
 

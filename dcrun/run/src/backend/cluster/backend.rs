@@ -65,6 +65,8 @@ pub(crate) struct ClusterBackendSetup {
     pub id: u64,
     /// The local directory into which the subtasks' results are copied.
     pub results_dir: PathBuf,
+    /// Where results are copied to: `results_dir`, except in a job that merges.
+    pub copies_dir: PathBuf,
     /// Whether the user named `results_dir`.
     pub named_spool: bool,
     /// The job's own directory, if it has one. That directory already holds the results.
@@ -138,6 +140,7 @@ impl ClusterBackend {
             mailbox,
             id,
             results_dir,
+            copies_dir,
             named_spool,
             home,
             shared_directory,
@@ -169,8 +172,7 @@ impl ClusterBackend {
             && home.is_none()
             && shared_directory.is_none()
             && !role.is_watcher();
-        let gathered =
-            GatheredJob { uuid: job, id, target: Arc::clone(&target), directory: results_dir.clone() };
+        let gathered = GatheredJob { uuid: job, id, target: Arc::clone(&target), directory: copies_dir };
         let early_gather = EarlyGather::new(gathered, will_fetch);
         let remote = Self {
             reporter,

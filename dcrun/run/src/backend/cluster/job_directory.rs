@@ -4,7 +4,7 @@
 //! That directory is the same as a local job's. Attempts that its journal lacks after a crash are found by their files,
 //! and their numbers are skipped.
 
-use super::backend::{ClusterBackend, ClusterBackendMessage};
+use super::backend::{ClusterBackend, ClusterBackendMessage, ClusterMergeState};
 use crate::backend::journal::{JournalThread, JournalThreadEvent};
 use crate::event_loop::{Backend, RunExitSummary};
 use crate::map::inputs::is_marked_as_shared;
@@ -111,7 +111,13 @@ impl ClusterBackend {
                 self.reporter.remove_spool(spool);
                 false
             }
-            None if status.is_none() => false,
+            None if status.is_none() => {
+                // Nodes still have the results, and the next merge may be on another host.
+                if self.merging != ClusterMergeState::NotStarted {
+                    self.remove_result_copies(true);
+                }
+                false
+            }
             None if self.shared_directory.is_some() => {
                 // A watcher removes only the scratch files of --map.
                 let may_remove = |it: &&Path| !self.reporter.role.is_watcher() || is_marked_as_shared(it);

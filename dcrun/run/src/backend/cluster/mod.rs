@@ -51,9 +51,11 @@ use dc_client::{
     ClusterError, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget,
     enrol_for_nodes,
 };
+use dc_job::job::DurableJobState;
 use dc_model::JobId;
 use dc_model::cluster::NodeRow;
 use dc_model::cluster::client::JobRef;
+use dc_model::codec::ByteReader;
 use dc_model::job::{JobRecord, OutputTarget, RunInputs, StdinSource};
 use dc_model::syntax::pattern::FilePattern;
 use dc_model::wire::{OutputSink, StarterHello};
@@ -238,11 +240,18 @@ fn follow_job(
             at.var(name).map(OsStr::to_owned)
         }),
     };
+    let mut merge_copies = None;
+    if node_merge::is_merge_job() {
+        let state = DurableJobState::decode(&mut ByteReader::new(&attached.state));
+        let subtasks = state.map(|state| state.subtasks).unwrap_or_default();
+        merge_copies = node_merge::MergeCopies::place(record, &subtasks, at);
+    }
     let results_dir = match directory {
-        // Without a merge, no results are kept here.
-        Err(_) if record.options.merges.is_empty() => PathBuf::new(),
+        // Then no results are kept here.
+        Err(_) if record.options.merges.is_empty() || merge_copies.is_some() => PathBuf::new(),
         found => found?,
     };
+    let copies_dir = merge_copies.as_ref().map_or(&results_dir, |copies| &copies.0).clone();
     let spec = cluster::cluster_job_spec(record)
         .resuming_from(&state)
         .map_err(|error| connection.invalid_answer(error))?;
@@ -262,7 +271,7 @@ fn follow_job(
     if !has_submitted {
         prepared.inputs.stdin = StdinSource::Null;
     }
-    let hello = StarterHello::from_record(record, &results_dir, &prepared.inputs);
+    let hello = StarterHello::from_record(record, &copies_dir, &prepared.inputs);
     let streams = [&hello.streams.stdout, &hello.streams.stderr]
         .map(|sink| i8::from(has_streams && *sink == OutputSink::Dcrun))
         .iter()
@@ -293,6 +302,7 @@ fn follow_job(
         mailbox,
         id,
         results_dir,
+        copies_dir,
         named_spool,
         home,
         shared_directory,

@@ -6,16 +6,18 @@ use crate::prepare::ProcessEnv;
 use crate::prepare::cluster::PreparedClusterJob;
 use dc_client::ClusterError;
 use dc_client::history::JobLogPath;
-
+use dc_job::job::DurableSubtaskState;
 use dc_model::cluster::data::SharedFileId;
-use dc_model::job::MergeKind;
+use dc_model::job::{JobRecord, MergeKind};
 use dc_model::notify::MERGE_DIRECTORIES_VARIABLE;
 use dc_node_client::output_file::read_piece;
 use dc_sys::files::escaped;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
@@ -23,9 +25,12 @@ use thiserror::Error;
 const MERGE_SCRIPT: &str = r#"[ ! -e "$1" ] || export DC_CONFIG="$1"
 dcrun=$2; shift 2; for job; do :; done
 [ -x "$dcrun" ] || dcrun=$(command -v dcrun) || exit 75
-log=dc-$job.merge; [ -w . ] || exec "$dcrun" "$@"
+log=dc-$job.merge; true 2>/dev/null >>"$log" || exec "$dcrun" "$@"
 "$dcrun" "$@" >>"$log" 2>&1; status=$?
 [ -s "$log" ] || rm -f "$log"; exit $status"#;
+
+/// What the file of a result takes beside the result.
+const RESULT_OVERHEAD_BYTES: u64 = 4096;
 
 #[derive(Debug, Error)]
 pub(super) enum NoNodeMerge {
@@ -54,7 +59,7 @@ pub(super) fn merge_command(
     }
     dc_client::enrol_for_nodes(&scheduler.nodes, &mut scheduler.connection, &scheduler.target)?;
     let mut directories = Vec::new();
-    for directory in needed_directories(job)? {
+    for directory in needed_directories(&job.prepared.record)? {
         let id = directory_id(directory).filter(|_| may_a_node_see(directory, scheduler));
         let id = id.ok_or_else(|| NoNodeMerge::Unseen(directory.to_owned()))?;
         directories.push((JobLogPath::from(directory), id.inode, id.disk));
@@ -79,8 +84,7 @@ pub(super) fn merge_command(
     Ok(words.into_iter().map(OsString::into_vec).collect())
 }
 
-fn needed_directories(job: &PreparedClusterJob) -> Result<BTreeSet<&Path>, NoNodeMerge> {
-    let record = &job.prepared.record;
+fn needed_directories(record: &JobRecord) -> Result<BTreeSet<&Path>, NoNodeMerge> {
     let mut directories = BTreeSet::new();
     for target in &record.options.merges {
         if matches!(target.kind, MergeKind::Exec | MergeKind::Reduce) {
@@ -110,6 +114,51 @@ fn may_a_node_see(directory: &Path, scheduler: &SchedulerSession) -> bool {
 
 pub(super) fn is_merge_job() -> bool {
     std::env::var_os(MERGE_DIRECTORIES_VARIABLE).is_some()
+}
+
+/// The directory into which a job that merges copies the results. Dropping this removes it.
+pub(super) struct MergeCopies(pub PathBuf);
+
+impl MergeCopies {
+    /// Chooses the merging job's own directory on its node, which the node removes even after a kill. If that is short of
+    /// room, or on the file system of the home directory, a place beside a merged file may be better.
+    pub(super) fn place(
+        record: &JobRecord,
+        subtasks: &[DurableSubtaskState],
+        at: &ProcessEnv,
+    ) -> Option<Self> {
+        let mut places = vec![Path::new(at.var("DC_SPOOL")?).join(dc_spool::layout::MERGE_DIR)];
+        let name = format!(".dc-merge-{:016x}", RandomState::new().hash_one(record.uuid.0));
+        for target in &record.options.merges {
+            places.push(match target.kind {
+                MergeKind::Exec | MergeKind::Reduce => record.cwd.join(&name),
+                _ => target.path.with_file_name(&name),
+            });
+        }
+        let results = subtasks.iter().filter_map(|subtask| subtask.result.as_deref());
+        let own_bytes: u64 = results.map(|result| result.len + RESULT_OVERHEAD_BYTES).sum();
+        let kept_rows = Path::new(OsStr::from_bytes(&record.options.rows_file)).metadata();
+        // As much again is left for the merged file, or for the node's other jobs.
+        let needed_bytes = 2 * (own_bytes + kept_rows.map_or(0, |file| file.len()));
+        let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+        let home_device = at.var("HOME").and_then(|home| device(home.as_ref()));
+        let drawbacks = |place: &PathBuf| {
+            let parent = place.parent().unwrap_or(place);
+            let is_read_only = nix::unistd::access(parent, nix::unistd::AccessFlags::W_OK).is_err();
+            let disk = nix::sys::statvfs::statvfs(parent);
+            let free_bytes =
+                disk.map_or(0, |disk| disk.blocks_available().saturating_mul(disk.fragment_size()));
+            (is_read_only, needed_bytes.saturating_sub(free_bytes), device(parent) == home_device)
+        };
+        places.into_iter().min_by_key(drawbacks).map(Self)
+    }
+}
+
+impl Drop for MergeCopies {
+    fn drop(&mut self) {
+        // The directory does not exist if nothing was copied.
+        let _ = dc_spool::Spool::remove_at(&self.0, &[]);
+    }
 }
 
 /// In a job that merges: whether this node has the directories of the submitting host, and not others of their names.

@@ -31,7 +31,7 @@ impl ClusterBackend {
         let connector = Arc::clone(&self.reach);
         let fetch =
             ResultFetcher { job: record.uuid, connector, nodes: self.nodes.clone(), has_recomputed: false };
-        let stem = self.results_dir.with_file_name(format!(".dc-sample-{}", record.uuid));
+        let stem = self.early_gather.of.directory.with_file_name(format!(".dc-sample-{}", record.uuid));
         ResultLocation::Fetched(Box::new(move || {
             let path = dc_sys::files::shared::unforeseen_name(&stem)
                 .map_err(|error| local_merge_failure(error.to_string()))?;

@@ -72,6 +72,7 @@ impl EarlierWork<'_> {
             let compares_copies = !run_options.continues && !run_options.continues_in_rerun;
             crate::rerun::check_resume(record.uuid, compares_copies).map_err(Box::new)?;
         }
+        crate::rerun::check_kept_results(record).map_err(Box::new)?;
         let programs = compared_by_content(record);
         let stdin = detect_original_stdin(&record.options);
         let mut sources = SourceCheck::new(record, Sources::of_job(record), self.end, &programs, &stdin);

@@ -304,3 +304,53 @@ fn a_job_that_was_rerun_does_not_replace_the_newer_files() {
     desk.run("dcrun --resume", 125).assert_stderr(&["was rerun as job"]);
     assert_eq!(desk.output("cat y.1"), "y=8");
 }
+
+#[test]
+fn reruns_keep_each_result_once() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "dcrun --result stdout --subtasks runs.csv --merge concat:all sh -c 'echo {x} >>ran; head -c 1000000 /dev/zero'
+        for row in 4 5; do echo $row >>runs.csv; dcrun --rerun; done; dcrun --rerun",
+    );
+    let megabytes = "cat $XDG_STATE_HOME/dc/rerun/*/* | wc -c | sed 's/......$//'; wc -c <all";
+    assert_eq!((&*desk.take_computed(), &*desk.output(megabytes)), ("1 2 3 4 5", "5 5000000"));
+    assert_eq!(desk.output(&format!("dcrun --rerun --all; {megabytes}")), "5 5000000");
+    // This is what the bound does to the oldest sweep.
+    desk.run("rm ran $XDG_STATE_HOME/dc/rerun/*/*.rows; dcrun --rerun", 0).assert_stderr(&["no longer kept"]);
+    assert_eq!(desk.take_computed(), "1 2 3 4 5");
+}
+
+#[test]
+fn a_rerun_that_was_rerun_is_not_resumed_without_its_kept_results() {
+    let desk = Desk::on_cluster();
+    desk.run("touch bad-2; dcrun $SWEEP || { echo 4 >>runs.csv; dcrun --rerun; } || dcrun --rerun", 1);
+    desk.run("rm bad-2; dcrun --resume 2 --force", 125).assert_stderr(&["have gone to its rerun"]);
+    assert_eq!(desk.output("dcrun --rerun 2; grep -c done out.csv"), "y=4 4");
+}
+
+#[test]
+fn a_sweep_is_rerun_after_the_job_log_was_shortened() {
+    let desk = Desk::on_one_machine();
+    let others = r#"(cd /; yes '{"uuid":"other"}' | head -n 40000 >>$XDG_STATE_HOME/dc/jobs; dcrun true)"#;
+    desk.run("touch bad-2; dcrun $SWEEP", 1);
+    assert_eq!(desk.output(&format!("{others}; dcrun --list | grep -c ^failed")), "1");
+    desk.output("rm bad-2; dcrun --rerun; rm -r $XDG_STATE_HOME/dc/model-*");
+    assert_eq!(desk.output(&format!("{others}; dcrun --list | grep -c model || :")), "0");
+    desk.output("echo 4 >>runs.csv; dcrun --rerun");
+    assert_eq!(desk.take_computed(), "1 2 2 3 4");
+}
+
+#[test]
+fn a_number_that_the_scheduler_has_lost_is_rerun_only_there() {
+    let mut desk = Desk::on_cluster();
+    desk.output("dcsched backup backup.tar; dcrun $SWEEP; echo 4 >>runs.csv");
+    desk.cluster.as_mut().unwrap().kill_dcsched();
+    let state = desk.cluster.as_ref().unwrap().path("scheduler");
+    desk.output(&format!("mv {} lost; dcsched restore backup.tar", state.display()));
+    desk.cluster.as_mut().unwrap().start_dcsched();
+    let other = dc_integration::OneHostCluster::start();
+    desk.run(&format!("DC_CONFIG={} dcrun --rerun 1", other.path("dc.toml").display()), 125)
+        .assert_stderr(&["unknown to the scheduler"]);
+    desk.output("dcrun --rerun 1");
+    assert_eq!(desk.take_computed(), "1 2 3 4");
+}

@@ -3,6 +3,10 @@
 //!
 //! It has the start, end and report of each run, and is read by `--list`, `--report` and a `--resume` without a directory.
 
+mod file;
+
+pub(crate) use file::append_to_history_file;
+
 use super::job_report::{FormattedReport, MeasuredRun};
 use super::prepare::{ProcessEnv, read_job_report_data, state_directory};
 pub use dc_client::history::LoggedJob;
@@ -12,24 +16,15 @@ use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
 use dc_model::syntax::shell::quoted;
 use dc_sys::files::OpenDir;
-use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Seek, Write};
+use std::fs;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Size of the lines about starts and ends of runs that stay when the file is shortened.
-const HISTORY_BYTES_MAX: usize = 256 << 10;
 /// The longest command line that the job history stores, in characters.
 const COMMAND_CHARS_MAX: usize = 200;
-
-/// Reports may add this much to the file, and a quarter of it stays when it is shortened.
-const REPORT_BYTES_MAX: usize = 256 << 10;
-const REPORT_LINE_START: &[u8] = b"{\"event\":\"report\"";
 
 /// The report of a run, which outlasts the job's directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -154,44 +149,6 @@ impl HistoryWriter {
     }
 }
 
-pub(crate) fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
-    let mut bytes = serde_json::to_vec(line)?;
-    bytes.push(b'\n');
-    let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
-    let mut file = open().or_else(|error| match path.parent() {
-        Some(parent) if error.kind() == io::ErrorKind::NotFound => {
-            DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-            open()
-        }
-        _ => Err(error),
-    })?;
-    // A single write keeps lines of concurrent jobs from interleaving.
-    file.write_all(&bytes)?;
-    if file.metadata()?.len() > (HISTORY_BYTES_MAX + REPORT_BYTES_MAX) as u64 {
-        drop_old_lines(file)
-    } else {
-        Ok(())
-    }
-}
-
-/// Shortens the history file to its newest lines. A line that another dcrun adds at the same time may be lost.
-fn drop_old_lines(file: File) -> io::Result<()> {
-    let Ok(mut file) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else { return Ok(()) };
-    let mut text = Vec::new();
-    file.rewind()?;
-    file.read_to_end(&mut text)?;
-    let mut room = [HISTORY_BYTES_MAX, REPORT_BYTES_MAX / 4];
-    let newest_first = text.split_inclusive(|byte| *byte == b'\n').rev().filter(|line| {
-        let left = &mut room[usize::from(line.starts_with(REPORT_LINE_START))];
-        *left = left.saturating_sub(line.len());
-        *left > 0
-    });
-    let mut kept: Vec<&[u8]> = newest_first.collect();
-    kept.reverse();
-    file.set_len(0)?;
-    file.write_all(&kept.concat())
-}
-
 fn history_file_path(at: &ProcessEnv) -> Option<PathBuf> {
     Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(JOB_LOG_FILE))
 }
@@ -224,11 +181,20 @@ pub fn list_jobs(at: &ProcessEnv) -> Vec<LoggedJob> {
 
 /// Like [`list_jobs`], without a look at any job's directory.
 pub(crate) fn read_job_log(at: &ProcessEnv) -> Vec<LoggedJob> {
-    let text = history_file_path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
     let host = local_host_name();
-    let mut jobs = parse_job_log(&String::from_utf8_lossy(&text));
+    let mut jobs = read_job_log_of_all_hosts(at);
     jobs.retain(|past| past.host == host);
     jobs
+}
+
+pub(crate) fn read_job_log_of_all_hosts(at: &ProcessEnv) -> Vec<LoggedJob> {
+    let text = history_file_path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
+    parse_job_log(&String::from_utf8_lossy(&text))
+}
+
+fn has_living_dcrun(job: &LoggedJob) -> bool {
+    let name = job.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
+    name.as_deref() == Some(b"dcrun\n")
 }
 
 pub(crate) fn add_current_state(past: &mut LoggedJob, at: &ProcessEnv) {
@@ -238,9 +204,10 @@ pub(crate) fn add_current_state(past: &mut LoggedJob, at: &ProcessEnv) {
     past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
     if past.id.is_some() {
         // A cluster job may outlive its dcrun: only the scheduler knows.
-        let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
-        let running = JobRunProgress { state: JobRunState::Running, done: 0, failed: 0, total: 0 };
-        past.progress = past.progress.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
+        if past.progress.is_none() && has_living_dcrun(past) {
+            past.progress =
+                Some(JobRunProgress { state: JobRunState::Running, done: 0, failed: 0, total: 0 });
+        }
         return;
     }
     // A run that has logged its end has logged its progress, too.
