@@ -213,7 +213,7 @@ impl<'a> SaveComparison<'a> {
     /// not. After a new marker the evidence must be stronger, since the earlier save is then an older one.
     fn begins_save(&self, file: &MatchedFile, has_new_marker: bool) -> bool {
         if self.earlier.is_none() {
-            return self.is_like_another_part(file);
+            return file.is_named || self.is_like_another_part(file);
         }
         if !self.is_overwritten(file) || self.rules.extra_files.contains(&file.path) {
             return false;

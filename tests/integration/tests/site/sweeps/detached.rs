@@ -184,10 +184,10 @@ fn a_merge_on_a_node_leaves_no_copies_if_it_fails_or_is_killed() {
     let desk = Desk::on_cluster();
     let copies = "grep -rl y=[4] $XDG_STATE_HOME || :";
     let merge = format!("'exec:({copies}) >seen; echo $DC_MERGE_DIR >new; mv new place; eval $END'");
-    for (job, end, stop) in [(1, "exit 3", ":"), (3, "sleep 600", "dccancel -s KILL 4")] {
+    for (job, end) in [(1, "exit 3"), (3, "kill -9 $PPID")] {
         desk.output(&format!(
             "rm -f place; END='{end}' dcrun --detach --merge {merge} $SWEEP
-            until [ -e place ]; do sleep 0.05; done; {stop}; dcctl wait {job} || :
+            until [ -e place ]; do sleep 0.05; done; dcctl wait {job} || :
             while [ -e $(cat place) ]; do sleep 0.05; done"
         ));
         assert_eq!(desk.output(&format!("cat seen; {copies}")), "");
