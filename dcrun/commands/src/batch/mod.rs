@@ -226,7 +226,7 @@ pub fn submit_script(
 }
 
 fn files_of_script(cli: &DcbatchCli, script: &BatchScript) -> CommandFiles {
-    let mut files = CommandFiles::default();
+    let mut files = CommandFiles { reads_arguments: !script.is_wrapped, ..CommandFiles::default() };
     if !script.is_wrapped {
         let path = if script.path.is_empty() { "/dev/stdin" } else { &script.path };
         files.reads.push(("the job's script", path.into()));

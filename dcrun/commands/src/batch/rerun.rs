@@ -93,7 +93,6 @@ fn leave_out_done_tasks(
         rows.push((index, key));
     }
     // Without lines, a task is known by its index, and the files of that index are its own.
-    if record.subtasks.iter().any(|task| !task.args.is_empty()) {}
     let are_kept = recording.add_rows(record, &rows, "task")?;
     if !are_kept.contains(&true) {
         return Ok(true);

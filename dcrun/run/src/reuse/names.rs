@@ -72,7 +72,10 @@ pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
         Some(script) => script.args,
         None => record.argv.iter().skip(1).cloned().collect(),
     };
-    words.iter().flat_map(|word| names_in_word(word)).collect()
+    let mut names = Vec::from_iter(words.iter().flat_map(|word| names_in_word(word)));
+    let start_from = crate::arrays::ChainOptions::of_job(record).start_from;
+    names.extend(start_from.map(|directory| directory.join(dc_spool::layout::STATE_FILE)));
+    names
 }
 
 /// The shared names, and those that the first and the last subtask both have, such as words after a placeholder.

@@ -65,8 +65,9 @@ fn a_resume_does_not_write_its_events_over_the_program_or_list() {
     let dir = TestDir::new();
     let model = fs::read(dir.write_script("model", "exit 1")).unwrap();
     dir.write("runs.csv", "x\n1\n");
-    dir.dcrun("--spool job --subtasks runs.csv ./model").run().assert_status(1);
-    for file in ["model", "runs.csv"] {
+    dir.write("data", "1\n");
+    dir.dcrun("--spool job --subtasks runs.csv ./model data").run().assert_status(1);
+    for file in ["model", "runs.csv", "data"] {
         let resume = dir.dcrun(&format!("--resume job --json={file}"));
         resume.run().assert_status(125).assert_stderr(&["would be replaced"]);
     }

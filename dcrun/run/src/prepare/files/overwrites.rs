@@ -32,7 +32,8 @@ pub struct CommandFiles {
     pub reads: Vec<(&'static str, PathBuf)>,
     /// Each with the option that names it.
     pub writes: Vec<(&'static str, PathBuf)>,
-    /// Whether the files that the program's arguments name are its input. After a first run they may be its output.
+    /// Whether the files of `-o` and `-e` must differ from those that the program's arguments name. After a first run
+    /// they have the job's own output.
     pub reads_arguments: bool,
 }
 
@@ -196,11 +197,13 @@ pub fn check_overwrites(record: &JobRecord, mut files: CommandFiles) -> Result<(
     for (option, pattern) in outputs {
         for path in files_of_pattern(record, pattern) {
             used.check_write(option, &path)?;
-            note_content(option, &path);
+            if files.reads_arguments {
+                note_content(option, &path);
+            }
         }
     }
     // A large sweep has many names, which are looked up only if something would be lost.
-    if files.reads_arguments && !with_content.is_empty() {
+    if !with_content.is_empty() {
         let mut names = Vec::from_iter(names_in_arguments(record));
         let patterns = names.iter().filter(|name| !locate(record, name).exists());
         let matches = patterns.filter_map(|name| Members::of(Places::of_job(record), name, usize::MAX));
