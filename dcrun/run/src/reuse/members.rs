@@ -77,12 +77,14 @@ impl Members {
     }
 }
 
-/// Whether a directory is one that holds all kinds of files: the working directory, the home, those above them, or /tmp.
+/// Whether a directory is one that holds all kinds of files: the working directory, the home, dc's own state, those
+/// above them, or /tmp.
 fn has_other_uses(places: Places<'_>, directory: &Path) -> bool {
     let Ok(directory) = directory.canonicalize() else { return true };
     let is_below = |path: &Path| matches!(path.canonicalize(), Ok(path) if path.starts_with(&directory));
     let is_public = matches!(directory.metadata(), Ok(found) if found.mode() & nix::libc::S_ISVTX != 0);
-    is_public || is_below(places.cwd) || places.home.is_some_and(is_below)
+    let state = dc_spool::cost::state_directory(|name| std::env::var_os(name));
+    is_public || [Some(places.cwd), places.home, state.as_deref()].into_iter().flatten().any(is_below)
 }
 
 /// The names that a shell would put for a pattern. One without a directory or an extension is taken for arithmetic.

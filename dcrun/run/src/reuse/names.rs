@@ -17,7 +17,7 @@ const KERNEL_DIRECTORIES: [&[u8]; 3] = [b"/dev/", b"/proc/", b"/sys/"];
 /// known to be no input.
 pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
     let mut parts = vec![word];
-    if let Some(equals) = memchr::memchr(b'=', word) {
+    if let Some(equals) = memchr::memchr(b'=', word).filter(|_| !is_search_path(word)) {
         parts.push(&word[equals + 1..]);
     }
     if let [b'-', letter, value @ ..] = word
@@ -33,7 +33,7 @@ pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
         for piece in quoted.split_inclusive(is_shell_separator) {
             let name = piece.strip_suffix(b">").unwrap_or(piece);
             let name = name.split(is_shell_separator).next().unwrap_or_default();
-            if !name.is_empty() && !std::mem::take(&mut is_written) {
+            if !name.is_empty() && !std::mem::take(&mut is_written) && !is_search_path(name) {
                 parts.push(name);
                 parts.extend(name.split(|byte| b"=,:@".contains(byte)));
             }
@@ -52,6 +52,11 @@ pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
     }
     names.dedup();
     names
+}
+
+/// The directories of programs and libraries hold much that a job does not use.
+fn is_search_path(word: &[u8]) -> bool {
+    word.starts_with(b"PATH=") || word.starts_with(b"LD_LIBRARY_PATH=")
 }
 
 fn is_shell_separator(byte: &u8) -> bool {
