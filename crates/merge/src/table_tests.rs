@@ -143,7 +143,7 @@ proptest! {
     /// A CSV reader gets the original text back.
     #[test]
     fn any_text_round_trips_through_csv(
-        rows in proptest::collection::vec(("[ a=\n\r\t,\"#é]{0,9}", "[ a\n\r\t,\"#é]{0,9}"), 1..6),
+        rows in proptest::collection::vec(("([a#][ a=\n\r\t,\"#é]{0,8}|[ a\n\r\t,\"#é]{0,9})", "[ a\n\r\t,\"#é]{0,9}"), 1..6),
         tabs: bool,
     ) {
         let spool = TestSpool::new();

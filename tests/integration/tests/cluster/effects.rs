@@ -198,7 +198,10 @@ fn compare_runs(test: &str, root: &Path, has_queue: bool, shell: impl Fn(&Path, 
             assert_eq!(lines_of_files(&disturbed), lines_of_files(&undisturbed), "{case:?}\n{messages}");
             successes += 1;
         } else {
-            assert!(!case.must_succeed(), "status {status} for {case:?}\n{messages}");
+            // A killed starter takes the output along that dcrun has not fetched yet.
+            let is_output_lost = case.disturbance == Disturbance::KilledStarter
+                && messages.contains("the node does not have it any more");
+            assert!(!case.must_succeed() || is_output_lost, "status {status} for {case:?}\n{messages}");
             refusals += 1;
         }
     }

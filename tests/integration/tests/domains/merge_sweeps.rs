@@ -16,7 +16,7 @@ fn sweep_table_has_parameters_and_results() {
     test_dir.write("runs.csv", PARAMETERS);
     let sweep = "-n 2 --subtasks runs.csv --result stdout --merge table:out.csv --merge table:out.TSV";
     test_dir.dcrun(sweep).args("-- sh -c").arg("echo \"$0 m\"").arg("{Depth (m)}").run().assert_status(0);
-    let table = "eta,Depth (m),label,result,status\n0.50,10,\"a, b\",10 m,done\n1e-3,,=1+2,m,done\n\
+    let table = "eta,Depth (m),label,result,status\n0.50,10,\"a, b\",10 m,done\n1e-3,,'=1+2,m,done\n\
                  -2,30,\"say \"\"x\"\"\",30 m,done\n";
     assert_eq!(text(&test_dir, "out.csv"), table);
     assert!(

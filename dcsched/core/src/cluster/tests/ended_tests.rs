@@ -129,7 +129,8 @@ fn a_failure_with_a_finished_subtask_outlasts_later_ended_jobs() {
     world.cluster = Cluster::new(ClusterConfig { ended_jobs_max: 3, ..ClusterConfig::default() });
     world.step(ClusterEvent::Start);
     world.add_node("a", 2);
-    let failed = world.submit(1, &[1, 1]);
+    let inputs = dc_model::job::RunInputs::default().encode();
+    let failed = world.submit_with(1, &[1, 1], ResourceRequest { inputs, ..ResourceRequest::default() });
     world.end_attempt(failed, 0, Outcome::Exited(0));
     world.end_attempt(failed, 1, Outcome::Exited(1));
     for key in 2..12 {

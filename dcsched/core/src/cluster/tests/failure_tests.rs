@@ -286,9 +286,7 @@ fn node_is_drained_after_start_failures_of_two_users() {
             (Some(JobEndState::Completed), state)
         );
     }
-    assert!(
-        world.cluster.nodes().get(NodeId(1)).unwrap().drain_reason().unwrap().contains("working directory")
-    );
+    assert!(world.cluster.nodes().get(NodeId(1)).unwrap().drain_reason().unwrap().contains("dcctl explain"));
 }
 
 #[test]

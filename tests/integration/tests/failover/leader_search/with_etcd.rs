@@ -76,7 +76,7 @@ fn clients_carry_on_when_the_leader_is_frozen_cut_off_or_killed() {
     let id =
         heads.wait_for("the job", || heads.jobs()?.into_iter().find(|job| job["name"] == "watched"))["id"]
             .clone();
-    let dcweb = heads.command(0, "dcweb").start();
+    let dcweb = heads.command(0, "sh").arg("-c").arg("chmod 600 /dev/stdout; exec dcweb").start();
     let web = WebServer::from_link(&dcweb.wait_for_stdout("http://")).unwrap();
     let is_shown = |heads: &FailoverCluster, done: usize| {
         let page = get(heads, &web, &format!("jobs/{id}/subtasks?state=computing"))?;

@@ -18,7 +18,7 @@ fn get(heads: &FailoverCluster, web: &WebServer, route: &str) -> Option<String> 
 fn standby_takes_over_from_killed_and_erased_leader() {
     let Some(mut heads) = FailoverCluster::start("a fail-over", cluster_spec()) else { return };
     let work = LongJobs::start(&heads);
-    let dcweb = heads.command(0, "dcweb").start();
+    let dcweb = heads.command(0, "sh").arg("-c").arg("chmod 600 /dev/stdout; exec dcweb").start();
     let web = WebServer::from_link(&dcweb.wait_for_stdout("http://")).unwrap();
     heads.wait_for("dcweb's list", || get(&heads, &web, "jobs").filter(|jobs| jobs.contains("attached")));
     output_of(&heads, "sbatch -W -J before -o /dev/null --wrap true");

@@ -182,6 +182,8 @@ fn jobs_leave_a_node_where_their_files_cannot_be_opened() {
 #[test]
 fn a_job_that_is_cancelled_while_its_node_hangs_does_not_start() {
     let one_host = cluster("lease = \"10m\"");
+    // A node that has just come up may not have said yet what it runs, and gets no job until then.
+    wait_for_job_end(&one_host, &submit(&one_host, "-o /dev/null", "true"));
     let dcd = one_host.pids()[1].as_raw();
     process::signal(dcd, Signal::SIGSTOP);
     let jobs = ["", "-a 1"].map(|options| submit(&one_host, &format!("{options} -o out"), "touch ran"));

@@ -96,7 +96,7 @@ fn ranks_of_another_user_are_confined_to_cores_and_memory() {
 
     let run = |program, options, script: &str| site.as_user("ann", program).args(options).arg(script).run();
     assert_eq!(run("dcrun", "--restarts 1 sh -c", WIDEN).assert_status(0).stdout, "ann 0\n");
-    let _ = run("dcrun", "--mem 20M sh -c", TAKE_40M).assert_status(0);
+    let _ = run("dcrun", "--mem 20M sh -c", TAKE_40M).assert_status(253);
     let grown = run("dcrun", "--mem 20M --retry-mem 3 sh -c", &format!("{TAKE_40M} && echo $DC_MEM"));
     assert_eq!(grown.assert_status(0).stdout, "60\n");
     let _ = run("dcbatch", "-W --mem 20M --wrap", TAKE_40M).assert_status(253);
