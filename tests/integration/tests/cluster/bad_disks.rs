@@ -152,7 +152,9 @@ fn work_leaves_a_bad_disk_at_once_and_a_programs_own_failure_stays() {
         let wait = format!("hostname >>on{index}; until [ -e go{index} ]; do sleep 0.05; done");
         let careless = format!("{wait}; hostname | dcspool result; true");
         let moved = dcrun(&cluster, &format!("-n 2 -N 2 --merge concat:hosts{index}"), &careless).start();
-        let failing = dcrun(&cluster, "-n 1 -w n2", &format!("{wait}; exit 3")).start();
+        // This job ends later, since the removal of its directory would make room for the other's result.
+        let fails = format!("{wait}; until [ -e hosts{index} ]; do sleep 0.05; done; exit 3");
+        let failing = dcrun(&cluster, "-n 1 -w n2", &fails).start();
         wait_for_lines(&cluster, &format!("on{index}"), 3);
         fault.begin(&cluster, 1);
         write(&cluster, &format!("go{index}"), "");

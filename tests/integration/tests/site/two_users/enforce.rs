@@ -101,7 +101,7 @@ fn ranks_of_another_user_are_confined_to_cores_and_memory() {
     assert_eq!(grown.assert_status(0).stdout, "60\n");
     let _ = run("dcbatch", "-W --mem 20M --wrap", TAKE_40M).assert_status(253);
     let _ = run("dcbatch", "-W -a 1 --mem 20M --wrap", TAKE_40M).assert_status(253);
-    let _ = run("dcbatch", "-W --mem 70M --wrap", &format!("dcrun --mem 20M {TAKE_40M}")).assert_status(0);
+    let _ = run("dcbatch", "-W --mem 70M --wrap", &format!("dcrun --mem 20M {TAKE_40M}")).assert_status(253);
     if !info(&site, "cores").ends_with("/1") {
         let step = format!("dcrun -n 2 --restarts 0 bash -c '{HOLD_40M}'");
         let _ = run("dcbatch", "-W -n 2 --mem 70M --wrap", &step).assert_status(253);
