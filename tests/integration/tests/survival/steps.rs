@@ -106,7 +106,10 @@ fn restarts_of_daemons_fail_no_step() {
             all += 1;
         }
         let out = read(&cluster, &format!("{name}.0.out"));
-        let is_notice = |line: &&str| line.starts_with("srun: ") && !line.contains("error");
+        // mpirun does not wait for the srun of its daemons, which may outlive the script.
+        let is_of_mpirun = |line: &str| name == "second" && line.contains("which was killed: srun (pid");
+        let is_notice =
+            |line: &&str| line.starts_with("srun: ") && !line.contains("error") || is_of_mpirun(line);
         let shown: String = out.lines().filter(|it| !is_notice(it)).map(|line| format!("{line}\n")).collect();
         assert!(shown == printed, "{name}: {out}\n{}", cluster.daemon_logs());
         let mut found: Vec<_> = read(&cluster, &format!("{name}.ran")).lines().map(str::to_owned).collect();
