@@ -31,8 +31,10 @@ const LOGINS_ASK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long dc-exec, which only root runs at this socket, may take for its question.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long after a login's arrival its origin is still looked up and asked.
+/// How long a login's origin is looked up and asked.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// When that ends at the latest after the login's arrival, since it may have waited for others; less than dc-exec waits.
+const LOOKUP_END: Duration = Duration::from_secs(4);
 /// A question has a user's id, a host's name and a port.
 const QUESTION_BYTES_MAX: usize = 4 + 255 + 6;
 
@@ -63,7 +65,8 @@ impl WaitingLogin {
         let port = port.parse().ok();
         let uid = self.uid;
         let ask = move |address: &str| callers.job_at(address, uid, port?);
-        origin::calling_job(jobs, host.to_owned(), ask, self.arrived + LOOKUP_TIMEOUT)
+        let deadline = (Instant::now() + LOOKUP_TIMEOUT).min(self.arrived + LOOKUP_END);
+        origin::calling_job(jobs, host.to_owned(), ask, deadline)
     }
 }
 

@@ -14,8 +14,9 @@ const RANK: &str = "trap 'echo signal >>$1.notes' USR1; echo begun >>$1.notes
 
 fn start(cluster: &TestCluster, launcher: &str, name: &str) -> HostProcess {
     let rank = script(cluster, name, RANK);
-    // The shell gives the launcher its name, and a process group in which SIGTSTP takes effect.
-    let line = format!("set -m; exec -a {launcher} dcrun -J {name} sh {rank} {name} & wait -f $!");
+    // The shell gives the launcher its name, and a process group in which SIGTSTP takes effect. It waits without job
+    // control, because `wait -f` loops for ever if a stopped job goes on and ends at once.
+    let line = format!("set -m; exec -a {launcher} dcrun -J {name} sh {rank} {name} & set +m; wait $!");
     let shell = cluster.command(0, "bash").arg("-c").arg(line).start();
     wait_for_notes(cluster, name, "begun\n");
     shell
