@@ -47,7 +47,9 @@ pub(super) fn read_mesh_from(
         return Ok(Some(list));
     }
     let begin = FileText::decode(&prefix).lossy();
-    if text_grid::is_format_of(&begin) {
+    let graph = || MeshGraph::from_metis_graph(FileText::decode(&whole()?).lossy().as_bytes(), meaning);
+    // The first line of a grid with two to four columns looks like the header of a graph.
+    if text_grid::is_format_of(&begin) || text_grid::is_rectangular(&begin) && graph().is_err() {
         return Ok(None);
     }
     if CoastalGrid::is_format_of(begin.as_bytes()) {
@@ -60,9 +62,7 @@ pub(super) fn read_mesh_from(
         }
         Some(_) if meaning == CellInterpretation::Weights => Err(DomainError::NoWeights),
         Some(directory) => openfoam::read_graph(directory).map(Some),
-        None => {
-            MeshGraph::from_metis_graph(FileText::decode(&whole()?).lossy().as_bytes(), meaning).map(Some)
-        }
+        None => graph().map(Some),
     }
 }
 

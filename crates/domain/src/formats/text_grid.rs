@@ -22,6 +22,14 @@ pub(crate) fn is_format_of(begin: &str) -> bool {
     is_mask || first.len() == second.len() && !MeshGraph::looks_like_metis_graph(begin.as_bytes())
 }
 
+/// Whether a file begins with lines of equally many numbers.
+#[cfg_attr(not(feature = "files"), expect(dead_code, reason = "only files are meshes"))]
+pub(crate) fn is_rectangular(begin: &str) -> bool {
+    let whole_lines = begin.rsplit_once('\n').map_or(begin, |(whole, _)| whole);
+    let mut counts = lines(whole_lines).map(|(_, line)| numbers(line).map(|values| values.len()));
+    matches!(counts.next(), Some(Ok(first)) if counts.all(|count| count == Ok(first)))
+}
+
 pub(crate) fn read(
     text: &str,
     meaning: CellInterpretation,

@@ -56,7 +56,7 @@ impl<B: Backend> RunLoop<B> {
         let options = &reporter.record.options;
         let has_table = options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
         let lacks_table = merges && has_table && !options.rows_file.is_empty();
-        if merges && !lacks_table && reporter.counters.failed > 0 {
+        if merges && !lacks_table && reporter.counters.failed > 0 && options.mpi.is_none() {
             let later = if self.is_resumable { ", also with --resume" } else { "" };
             reporter.print_unless_quiet(format!("--partial merges the available results{later}"));
         }

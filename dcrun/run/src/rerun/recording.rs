@@ -3,7 +3,7 @@
 use super::kept_rows::{KeptRows, RowFate, final_rows};
 use super::store::{self, SavedInput, SavedJob};
 use super::{RerunError, RerunOrder, environment, followers, room};
-use crate::prepare::kernel::program::find_wrapped_program;
+use crate::prepare::kernel::program::{commands_in, find_wrapped_program};
 use crate::reuse::{Change, HashedFile, RunEnd, SourceCheck, Sources};
 use dc_client::SchedulerTarget;
 use dc_model::JobUuid;
@@ -14,12 +14,10 @@ use dc_spool::result::{Row, RowFile, RowFileWriter, RowState};
 use dc_starter::restart_files::numbered_restart_files;
 use dc_sys::files::escaped;
 use std::collections::HashSet;
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// Shell code is searched for programs in this many commands, and for files up to this size.
-const SEARCHED_COMMANDS_MAX: usize = 200;
+/// A larger file is not taken for a program.
 const SEARCHED_PROGRAM_BYTES_MAX: u64 = 256 << 20;
 
 /// The key of a row with these values.
@@ -115,17 +113,7 @@ impl Recording {
 
     /// Adds the programs that shell code plainly names, as in `./fit`, `python3 fit.py` and `. ./setup.sh`.
     pub fn add_programs_in(&mut self, code: &[u8], cwd: &Path) {
-        let lines = code.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().starts_with(b"#"));
-        let commands = lines.flat_map(|line| line.split(|byte| b";|&(".contains(byte)));
-        for command in commands.take(SEARCHED_COMMANDS_MAX) {
-            let mut argv = vec![OsString::from("env")];
-            let words = command.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-            let words = words.take_while(|word| !word.contains(&b'>'));
-            argv.extend(words.map(|word| OsStr::from_bytes(word).to_owned()));
-            // A file that the shell reads itself need not be executable.
-            if matches!(argv.get(1), Some(word) if word == "." || word == "source") {
-                argv[1] = "sh".into();
-            }
+        for argv in commands_in(code) {
             self.add_program_of(&argv, cwd);
         }
     }

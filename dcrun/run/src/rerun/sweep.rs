@@ -57,6 +57,10 @@ pub(crate) fn record_dcrun_job(
     if is_sweep {
         add_rows(&mut recording, record)?;
     } else {
+        // The rerun of a sweep merges in any case.
+        for merge in record.options.merges.iter().filter(|merge| merge.kind.is_command()) {
+            recording.add_programs_in(merge.path.as_os_str().as_encoded_bytes(), &record.cwd);
+        }
         recording.check_restart_files_of_ranks(record)?;
     }
     Ok(Some(recording))

@@ -2,11 +2,15 @@
 
 use dc_model::job::JobRecord;
 use dc_model::node::tmpdir::env_value;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+/// How the names begin that dc, Python, Git, NFS, file managers and editors make beside a user's files.
+const NO_INPUT_PREFIXES: [&str; 7] =
+    [".dc-", "__pycache__", ".git", ".nfs", ".DS_Store", ".ipynb_checkpoints", ".#"];
 
 /// What a name stands for, under names that begin as it does.
 #[derive(Default, Debug)]
@@ -52,6 +56,7 @@ impl Members {
             Err(_) => unlisted.extend(matches_of(places, name)?.take(limit.saturating_add(1))),
         }
         let mut members = Self::default();
+        let mut listed_directories = HashSet::new();
         while let Some(name) = unlisted.pop_front() {
             let listed = members.files.len() + members.directories.len();
             if listed == limit {
@@ -59,22 +64,29 @@ impl Members {
                 break;
             }
             let path = places.path_of(&name);
-            if !path.is_dir() {
+            let Some(directory) = path.metadata().ok().filter(|found| found.is_dir()) else {
                 members.files.push(name);
                 continue;
-            }
-            // A link below the top may lead in a circle, and the files of a job's own directory are nobody's input.
-            if listed > 0 && path.is_symlink() || path.join(dc_spool::layout::JOB_FILE).is_file() {
+            };
+            // Links may lead in a circle, and the files of a job's own directory are nobody's input.
+            if !listed_directories.insert((directory.dev(), directory.ino()))
+                || path.is_symlink() && has_other_uses(places, &path)
+                || path.join(dc_spool::layout::JOB_FILE).is_file()
+            {
                 continue;
             }
             let entries = path.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
-            let visible =
-                entries.filter(|entry| !entry.as_bytes().starts_with(b".") && entry != "__pycache__");
-            unlisted.extend(visible.take(limit - listed).map(|entry| name.join(entry)));
+            let inputs = entries.filter(|entry| may_be_input(entry.as_bytes()));
+            unlisted.extend(inputs.take(limit - listed).map(|entry| name.join(entry)));
             members.directories.push(name);
         }
         Some(members)
     }
+}
+
+fn may_be_input(name: &[u8]) -> bool {
+    let is_of_vim = name.starts_with(b".") && name.ends_with(b".swp");
+    !is_of_vim && !NO_INPUT_PREFIXES.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// Whether a directory is one that holds all kinds of files: the working directory, the home, dc's own state, those

@@ -2,6 +2,7 @@
 
 use dc_model::args::SubtaskArgEntry;
 use dc_model::job::{JobRecord, OriginalStdin, StdinOption};
+use dc_model::node::tmpdir::env_value;
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
 use std::collections::BTreeSet;
@@ -12,10 +13,39 @@ use std::path::{Path, PathBuf};
 const NAME_BYTES_MAX: usize = 1024;
 /// These directories have no files with a content of their own.
 const KERNEL_DIRECTORIES: [&[u8]; 3] = [b"/dev/", b"/proc/", b"/sys/"];
+/// These variables have the number of a subtask, or the index of an array's task.
+const NUMBER_VARIABLES: [&str; 3] = ["DC_SUBTASK", "DC_ARRAY_TASK_ID", "SLURM_ARRAY_TASK_ID"];
 
-/// The names in one argument: the whole of it, the value of an option, and the words of shell code. The target of `>` is
-/// known to be no input.
-pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
+/// The names in one argument, with the variables of `env` replaced. One that begins with another variable is left out.
+pub(crate) fn names_in_word(word: &[u8], env: &[Vec<u8>]) -> Vec<PathBuf> {
+    let mut names = Vec::new();
+    for name in written_names(word) {
+        match expand(name, |variable| shared_value(env, variable)) {
+            Some(expanded) => names.push(expanded),
+            None if name.starts_with(b"$") => {}
+            None => names.push(PathBuf::from(OsStr::from_bytes(name))),
+        }
+    }
+    names
+}
+
+/// The value of a variable that all ranks and runs of a job share.
+fn shared_value<'a>(env: &'a [Vec<u8>], variable: &str) -> Option<&'a [u8]> {
+    let is_set_anew = variable.starts_with("DC_") || variable.starts_with("SLURM_") || variable == "TMPDIR";
+    env_value(env, variable).filter(|_| !is_set_anew)
+}
+
+/// Replaces the variables in a name. `None` if it has none, or one that is not known.
+fn expand<'a>(name: &[u8], value_of: impl Fn(&str) -> Option<&'a [u8]>) -> Option<PathBuf> {
+    let name = str::from_utf8(name).ok().filter(|name| name.contains('$') && !name.contains(' '))?;
+    let text_of = |variable: &str| value_of(variable).map(|value| str::from_utf8(value).ok()).ok_or(());
+    let expanded = shellexpand::env_with_context(name, text_of).ok()?;
+    (may_be_name(expanded.as_bytes()) && !expanded.contains('$')).then(|| PathBuf::from(&*expanded))
+}
+
+/// The whole of an argument, the value of an option, and the words of shell code. The target of `>` is known to be no
+/// input.
+fn written_names(word: &[u8]) -> Vec<&[u8]> {
     let mut parts = vec![word];
     if let Some(equals) = memchr::memchr(b'=', word).filter(|_| !is_search_path(word)) {
         parts.push(&word[equals + 1..]);
@@ -40,18 +70,9 @@ pub(crate) fn names_in_word(word: &[u8]) -> Vec<PathBuf> {
             is_written |= piece.ends_with(b">");
         }
     }
-    let mut names = Vec::new();
-    for part in parts {
-        let part = match part.strip_prefix(b"$HOME/") {
-            Some(in_home) => &[b"~/", in_home].concat(),
-            None => part.strip_prefix(b"$PWD/").unwrap_or(part),
-        };
-        if may_be_name(part) {
-            names.push(PathBuf::from(OsStr::from_bytes(part)));
-        }
-    }
-    names.dedup();
-    names
+    parts.retain(|part| may_be_name(part));
+    parts.dedup();
+    parts
 }
 
 /// The directories of programs and libraries hold much that a job does not use.
@@ -65,19 +86,23 @@ fn is_shell_separator(byte: &u8) -> bool {
 
 fn may_be_name(part: &[u8]) -> bool {
     (1..=NAME_BYTES_MAX).contains(&part.len())
-        && !matches!(part[0], b'-' | b'$')
+        && part[0] != b'-'
         && !part.iter().any(|byte| b"\n;|<>".contains(byte))
         && !KERNEL_DIRECTORIES.iter().any(|directory| part.starts_with(directory))
 }
 
-/// The names that all subtasks have. The text of a batch script is a program, and not an argument.
-pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
-    let words = match record.submitted_script() {
+/// The arguments that all subtasks have. The text of a batch script is a program, and not an argument.
+fn shared_words(record: &JobRecord) -> Vec<Vec<u8>> {
+    match record.submitted_script() {
         Some(script) if script.is_wrapped => vec![script.text],
         Some(script) => script.args,
         None => record.argv.iter().skip(1).cloned().collect(),
-    };
-    let mut names = Vec::from_iter(words.iter().flat_map(|word| names_in_word(word)));
+    }
+}
+
+pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
+    let words = shared_words(record);
+    let mut names = Vec::from_iter(words.iter().flat_map(|word| names_in_word(word, &record.env)));
     let start_from = crate::arrays::ChainOptions::of_job(record).start_from;
     names.extend(start_from.map(|directory| directory.join(dc_spool::layout::STATE_FILE)));
     names
@@ -101,7 +126,7 @@ pub(crate) fn names_in_arguments(record: &JobRecord) -> BTreeSet<PathBuf> {
     for subtask in record.subtasks.iter() {
         for entry in subtask.args.iter() {
             if let SubtaskArgEntry::Argument(word) = entry.into() {
-                names.extend(names_in_word(word));
+                names.extend(names_in_word(word, &record.env));
             }
         }
     }
@@ -118,17 +143,29 @@ pub(super) fn stdin_name(record: &JobRecord, number: u32, subtask: &Subtask) -> 
     }
 }
 
-/// The names of a subtask's standard input, and those in its own arguments and columns.
+/// The names of a subtask's standard input, those in its own arguments and columns, and those with its own variables.
 pub(super) fn own_names(record: &JobRecord, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
     let mut names = Vec::from_iter(stdin_name(record, number, subtask));
+    let mut words = shared_words(record);
+    let mut own_env = Vec::from(NUMBER_VARIABLES.map(|name| format!("{name}={number}").into_bytes()));
     for entry in subtask.args.iter() {
         match entry.into() {
-            SubtaskArgEntry::Argument(word) => names.extend(names_in_word(word)),
+            SubtaskArgEntry::Argument(word) => {
+                names.extend(names_in_word(word, &record.env));
+                words.push(word.to_vec());
+            }
             SubtaskArgEntry::Variable(variable) => {
                 let value = variable.splitn(2, |byte| *byte == b'=').nth(1);
-                names.extend(names_in_word(value.unwrap_or_default()));
+                names.extend(names_in_word(value.unwrap_or_default(), &record.env));
+                own_env.push(variable.to_vec());
             }
             SubtaskArgEntry::Program { .. } => {}
+        }
+    }
+    let of_job = |variable: &str| shared_value(&record.env, variable);
+    for name in words.iter().filter(|word| word.contains(&b'$')).flat_map(|word| written_names(word)) {
+        if expand(name, of_job).is_none() {
+            names.extend(expand(name, |variable| env_value(&own_env, variable).or_else(|| of_job(variable))));
         }
     }
     names
@@ -190,20 +227,23 @@ mod tests {
             ("-ia.dat", "a.dat"),
             ("--in=a.dat,b.dat", "b.dat"),
             ("@list", "list"),
-            ("cat \"$PWD/a.dat\"", "a.dat"),
-            ("cat $HOME/a.dat", "~/a.dat"),
+            ("cat \"$DATA/a.dat\"", "/data/a.dat"),
+            ("cat ${DATA}.$DATA", "/data./data"),
             ("./fit <a.dat|sort", "a.dat"),
             ("cat 'a b.dat' >out", "a b.dat"),
             ("echo >log; cat a.dat", "a.dat"),
         ] {
-            assert!(names_in_word(word.as_bytes()).contains(&name.into()), "{word}");
+            assert!(
+                names_in_word(word.as_bytes(), &[b"DATA=/data".to_vec()]).contains(&name.into()),
+                "{word}"
+            );
         }
     }
 
     #[test]
     fn the_target_of_a_redirection_is_no_input() {
         for word in ["echo >out", "echo >> out", "echo 2>'out'"] {
-            assert!(!names_in_word(word.as_bytes()).contains(&"out".into()), "{word}");
+            assert!(!names_in_word(word.as_bytes(), &[]).contains(&"out".into()), "{word}");
         }
     }
 

@@ -125,7 +125,8 @@ impl Sources {
             output_inode: OutputFile::at_start().map(|file| file.inode),
             ..Self::default()
         };
-        let first = (0..).zip(record.subtasks.iter()).take(NOTED_SUBTASKS_MAX);
+        let indices = record.options.array.iter().flat_map(|array| array.indices());
+        let first = indices.chain(0..).zip(record.subtasks.iter()).take(NOTED_SUBTASKS_MAX);
         let own = first.flat_map(|(number, subtask)| own_names(record, number, subtask));
         let mut names = VecDeque::from_iter(shared_names(record).into_iter().chain(sent.iter().cloned()));
         names.extend(own);

@@ -352,7 +352,9 @@ fn output_options() -> Vec<OsString> {
 }
 
 fn named_files(kernel: &[OsString], cwd: &Path) -> Vec<(PathBuf, Option<String>)> {
-    let names = kernel.iter().skip(1).flat_map(|word| names_in_word(word.as_bytes()));
+    let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), value.as_bytes()].join(&b'='));
+    let env = Vec::from_iter(env);
+    let names = kernel.iter().skip(1).flat_map(|word| names_in_word(word.as_bytes(), &env));
     let mut files = Vec::new();
     for name in names.take(u128::BITS as usize) {
         let fingerprint = fingerprint(&name, cwd);

@@ -205,8 +205,9 @@ fn broken_cost_files_never_fail_a_job() {
     let done = run(&test_dir, "").assert_status(0);
     assert!(!done.stderr_text().contains("predictions"), "{done}");
 
-    // Short jobs record nothing.
+    // A subtask of less than 10 ms records nothing. On a busy machine even `true` may take longer.
     fs::remove_file(&costs).unwrap();
-    test_dir.dcrun("-n 2 true").run().assert_status(0);
-    assert!(!costs.exists());
+    test_dir.dcrun("--json=events true").run().assert_status(0);
+    let ran_ns = ns(only_event(&events(&test_dir), "ended"), "ran_ns");
+    assert!(ran_ns >= 10_000_000 || !costs.exists(), "{ran_ns}");
 }

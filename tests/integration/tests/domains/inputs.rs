@@ -217,3 +217,13 @@ fn numbers_of_a_json_table_keep_all_their_digits() {
     let ended = test_dir.dcrun("--subtasks table.json echo {seed} {eta}").run().assert_status(0);
     assert_eq!(ended.stdout_text(), format!("{seed} 1e-3 -{seed}0\n"));
 }
+
+#[test]
+fn a_narrow_grid_of_text_is_not_taken_for_a_graph() {
+    let test_dir = TestDir::new();
+    for text in ["2 1\n3 4\n", "2 1 1\n3 0 4\n", "2 1 1 0\n3 0 0 4\n"] {
+        test_dir.write("depth.txt", text);
+        let dcrun = test_dir.dcrun("-n 1 --domain depth.txt:>1").shell_kernel("echo $DC_CELLS");
+        assert_eq!(dcrun.run().assert_status(0).stdout_text(), "3\n", "{text}");
+    }
+}

@@ -44,6 +44,8 @@ fn no_option_replaces_a_file_of_the_job() {
         ("--map ./model -e inputs/part inputs/part", "input"),
         ("--domain sea.zarr -o sea.zarr/0.0 ./model", "part of the job's domain"),
         ("--map ./model --merge concat:model data", "program"),
+        ("--map cat --reduce ./model -e model data", "program of the merge"),
+        ("--merge 'exec:sh model' -o model true", "program of the merge"),
         ("--checkpoint-files data -o data ./model", "restart file"),
         ("-o in.1 sh -c 'cat ./in.*'", "arguments"),
         ("--json=new -o inputs/../new ./model", "--json"),

@@ -11,11 +11,10 @@ use dc_model::cluster::data::SharedFileId;
 use dc_model::job::{JobRecord, MergeKind};
 use dc_model::notify::MERGE_DIRECTORIES_VARIABLE;
 use dc_node_client::output_file::read_piece;
-use dc_sys::files::escaped;
+use dc_sys::files::{escaped, shared};
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::hash::{BuildHasher, RandomState};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -128,7 +127,7 @@ impl MergeCopies {
         at: &ProcessEnv,
     ) -> Option<Self> {
         let mut places = vec![Path::new(at.var("DC_SPOOL")?).join(dc_spool::layout::MERGE_DIR)];
-        let name = format!(".dc-merge-{:016x}", RandomState::new().hash_one(record.uuid.0));
+        let name = shared::unforeseen_name(Path::new(".dc-merge")).ok()?;
         for target in &record.options.merges {
             places.push(match target.kind {
                 MergeKind::Exec | MergeKind::Reduce => record.cwd.join(&name),

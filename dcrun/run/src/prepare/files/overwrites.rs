@@ -268,8 +268,15 @@ fn add_files_of_record(record: &JobRecord, files: &mut CommandFiles) {
         files.reads.push(("the file of the items", input));
         files.writes.extend(items.output.clone().map(|path| ("--merge", path)));
     }
-    for merge in options.merges.iter().filter(|merge| !merge.kind.is_command()) {
-        files.writes.push(("--merge", merge.path.clone()));
+    for merge in &options.merges {
+        if !merge.kind.is_command() {
+            files.writes.push(("--merge", merge.path.clone()));
+            continue;
+        }
+        for argv in program::commands_in(merge.path.as_os_str().as_bytes()) {
+            let script = program::find_wrapped_program(&argv, &record.cwd);
+            files.reads.extend(script.map(|path| ("a program of the merge", path)));
+        }
     }
 }
 

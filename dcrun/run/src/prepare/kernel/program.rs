@@ -34,6 +34,9 @@ const INTERPRETERS: &[(&str, u8)] = &[
     ("mawk", 0),
 ];
 
+/// Shell code is searched for programs in this many commands.
+const SEARCHED_COMMANDS_MAX: usize = 200;
+
 /// The first bytes of an executable file: of a script, and of an ELF file.
 const EXECUTABLE_MAGICS: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
@@ -48,6 +51,23 @@ pub(crate) fn other_programs(job: &NewJobRequest, cwd: &Path) -> impl Iterator<I
     find_wrapped_program(&job.kernel, cwd)
         .into_iter()
         .chain(job.other_programs.iter().flat_map(of_part).flatten())
+}
+
+/// The commands of shell code, as [`find_wrapped_program`] takes them.
+pub(crate) fn commands_in(code: &[u8]) -> impl Iterator<Item = Vec<OsString>> {
+    let lines = code.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().starts_with(b"#"));
+    let commands = lines.flat_map(|line| line.split(|byte| b";|&(".contains(byte)));
+    commands.take(SEARCHED_COMMANDS_MAX).map(|command| {
+        let mut argv = vec![OsString::from("env")];
+        let words = command.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let words = words.take_while(|word| !word.contains(&b'>'));
+        argv.extend(words.map(|word| OsStr::from_bytes(word).to_owned()));
+        // A file that the shell reads itself need not be executable.
+        if matches!(argv.get(1), Some(word) if word == "." || word == "source") {
+            argv[1] = "sh".into();
+        }
+        argv
+    })
 }
 
 /// Finds the script or program that the kernel runs: its first argument that names a file. Any file counts for an

@@ -138,6 +138,12 @@ pub(super) fn open_and_lock_job(
     apply_run_options(&mut record, changes.merges, run_options, at)?;
     // The status 0 of `--continue` says that the results are those of its command line.
     let has_succeeded = state.phase == JobPhase::Ended(dc_model::exit::OK);
+    if run_options.continues && changes.merges.is_empty() {
+        if has_succeeded {
+            same_job::check_same_fill(&stored, run_options, &directory)?;
+        }
+        to_store.options.merges.clone_from(&record.options.merges);
+    }
     if !has_succeeded || !changes.merges.is_empty() || run_options.continues {
         let with_files = used_attempts(spool.dir()).unwrap_or_default();
         let work = EarlierWork {

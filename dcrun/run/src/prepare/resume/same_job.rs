@@ -5,10 +5,12 @@ use crate::prepare::files::stdin::detect_original_stdin;
 use crate::prepare::restart_files::recipe_options;
 use crate::prepare::work::{BuiltSubtasks, build_subtasks, is_mesh};
 use crate::prepare::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs, kernel};
-use crate::request::{NewJobRequest, SubtaskSource};
-use dc_domain::{DomainSelection, file};
-use dc_model::args::SubtaskArgEntry;
-use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget, OriginalStdin, StdinOption};
+use crate::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource};
+use dc_domain::{DomainSelection, HaloSpec, file};
+use dc_model::args::{SubtaskArgEntry, variable_value};
+use dc_model::job::{
+    ItemOptions, JobRecord, JobSubtasks, MergeTarget, OriginalStdin, OutputTarget, StdinOption,
+};
 use dc_model::syntax::shell::quoted;
 use dc_spool::layout;
 use dc_spool::spool::Spool;
@@ -40,6 +42,8 @@ pub(crate) fn check_same_job(
     let difference = command_difference(&record, typed, at, machine)
         .or_else(|| image_difference(&record, typed))
         .or_else(|| domain_difference(&record, typed, &at.cwd))
+        .or_else(|| blocks_difference(&record, typed))
+        .or_else(|| output_difference(&record, typed))
         .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
         .or_else(|| chain_difference(&record, typed, &at.cwd))
@@ -51,6 +55,19 @@ pub(crate) fn check_same_job(
     // Report a running job as running, rather than as different.
     Spool::resume(&dir)?;
     Err(JobSetupError::OtherJob { dir, what, stored, typed })
+}
+
+/// Refuses another `--fill` for a job that has succeeded, and so does not merge again.
+pub(super) fn check_same_fill(
+    record: &JobRecord,
+    run_options: &RunOptions,
+    dir: &Path,
+) -> Result<(), JobSetupError> {
+    let mut grids = record.options.merges.iter().filter(|merge| merge.kind.is_grid());
+    let Some(other) = grids.find(|merge| merge.fill != run_options.fill) else { return Ok(()) };
+    let [stored, typed] =
+        [&other.fill, &run_options.fill].map(|fill| fill.as_deref().unwrap_or("none").to_owned());
+    Err(JobSetupError::OtherJob { dir: dir.to_owned(), what: "another --fill", stored, typed })
 }
 
 fn command_difference(
@@ -241,6 +258,43 @@ fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
         return None;
     }
     Some(("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
+}
+
+/// A resume keeps the blocks of the first run, with their halos.
+fn blocks_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let SubtaskSource::Domain { split, .. } = typed.work else { return None };
+    let variables = record.subtasks.iter().next()?.args.to_vec();
+    let stored = variable_value(&variables, "DC_HALO").and_then(HaloSpec::parse);
+    let [stored, given] = [stored, typed.halo].map(|halo| halo.unwrap_or(HaloSpec::NONE).to_string());
+    if stored != given {
+        return Some(("another --halo or --periodic", stored, given));
+    }
+    let stored = record.domain.as_ref()?.blocks.as_ref()?.tile;
+    let given = if let DomainSplit::Tiles { width, height } = split { Some((width, height)) } else { None };
+    let [stored, given] = [stored, given].map(|tile| match tile {
+        Some((width, height)) => format!("{width}x{height}"),
+        None => "no tiles".to_owned(),
+    });
+    if stored == given { None } else { Some(("another --split", stored, given)) }
+}
+
+/// A resume writes to the files of the first run.
+fn output_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let (stored, given) = (&record.options.streams, &typed.options.streams);
+    for (what, stored, given) in
+        [("another -o", &stored.stdout, &given.stdout), ("another -e", &stored.stderr, &given.stderr)]
+    {
+        if let Some(OutputTarget::File(pattern)) = given
+            && stored != given
+        {
+            let stored = match stored {
+                Some(OutputTarget::File(pattern)) => quoted_line(&[pattern]),
+                _ => "none".to_owned(),
+            };
+            return Some((what, stored, quoted_line(&[pattern])));
+        }
+    }
+    None
 }
 
 /// A restart reads the input as its recipe rewrote it at the first run, and would miss an edit.

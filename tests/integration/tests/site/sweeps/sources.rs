@@ -161,6 +161,65 @@ fn the_files_of_a_directory_or_pattern_are_inputs() {
 }
 
 #[test]
+fn hidden_files_and_those_behind_links_are_inputs() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "mkdir in other; echo 1 >in/.setup; echo 2 >other/x; ln -s ../other in/link; ln -s . in/circle
+        dcrun --subtasks runs.csv --merge concat:all sh -c 'cd in; cat .setup link/x'",
+    );
+    desk.run("touch in/.x.swp; dcrun --rerun", 0).assert_stderr(&["keeps 3 rows"]);
+    let rerun = "dcrun --rerun >/dev/null; sort -u all";
+    assert_eq!(desk.output(&format!("echo 7 >in/.setup; {rerun}")), "2 7");
+    assert_eq!(desk.output(&format!("echo 8 >other/x; {rerun}")), "7 8");
+}
+
+#[test]
+fn names_with_variables_are_inputs() {
+    let desk = Desk::on_one_machine();
+    for name in ["$DATA/$DC_SUBTASK", "${DATA}/x$DC_PARAM_X"] {
+        desk.output(&format!(
+            "mkdir -p in; for n in 0 1 2; do echo $n | tee in/$n >in/x$((n + 1)); done
+            DATA=in dcrun --subtasks runs.csv --merge concat:all sh -c 'cat {name}'"
+        ));
+        desk.run("echo 7 | tee in/1 >in/x2; dcrun --rerun", 0).assert_stderr(&["keeps 2 rows"]);
+        assert_eq!(desk.output("cat all"), "0 7 2", "{name}");
+    }
+    let desk = Desk::on_cluster();
+    desk.output("echo 1 | tee in5 >in6; dcbatch -W -a 5-6 --wrap 'cat in$SLURM_ARRAY_TASK_ID >>ran'");
+    desk.output("rm ran; echo 7 >in6; dcrun --rerun 1");
+    assert_eq!(desk.take_computed(), "7");
+}
+
+#[test]
+fn a_changed_reducer_is_noticed() {
+    let desk = Desk::on_one_machine();
+    desk.output("echo 1 >a; echo cat >reduce; dcrun --map cat --reduce 'sh reduce' a");
+    desk.run("echo 'sed s/^/x/' >reduce; dcrun --rerun", 125).assert_stderr(&["reduce has changed"]);
+}
+
+#[test]
+fn a_continued_job_takes_no_option_that_its_result_would_lack() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("grid.pbm", "P1\n2 2\n1110\n");
+    desk.dir.write("model", "head -c $DC_CELLS /dev/zero | dcspool result --dtype u1");
+    let job = "dcrun --continue job --keep -n 1 --domain grid.pbm --merge grid:all.npy";
+    let first = "--split 1x2 --halo 1 --fill 7 -o out";
+    for _ in 0..2 {
+        desk.output(&format!("{job} {first} sh model"));
+    }
+    for (old, new) in [
+        ("--split 1x2", "--split 2x1"),
+        ("--halo 1", "--halo 2"),
+        ("--fill 7", "--fill 8"),
+        ("-o out", "-o new"),
+    ] {
+        let option = old.split(' ').next().unwrap();
+        desk.run(&format!("{job} {} sh model", first.replace(old, new)), 125)
+            .assert_stderr(&[&format!("another {option}")]);
+    }
+}
+
+#[test]
 fn a_directory_of_output_is_no_input() {
     for before in ["", "mkdir out;", "mkdir out; touch out/1 $(seq -f out/old%g 200);"] {
         let desk = Desk::on_one_machine();
