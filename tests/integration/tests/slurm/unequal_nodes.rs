@@ -3,7 +3,12 @@
 use crate::random_requests::start_dc;
 
 const PRELUDE: &str = r#"set -e
-hold() { sbatch --parsable -o /dev/null "$@" --wrap 'exec sleep 600'; }
+hold() { sbatch --parsable -o /dev/null "$@" --wrap 'touch began; exec sleep 600'; }
+# A script that is requeued before its node has begun it has had no run.
+requeue() {
+    until rm began 2>/dev/null; do sleep 0.05; done
+    scontrol requeuehold $1; until [ -n "$(squeue -h -t PD)" ]; do sleep 0.05; done
+}
 running() { until [ "$(squeue -hr -t R | wc -l)" = "$1" ]; do sleep 0.05; done; }
 run() { sbatch -QW -o out "$@"; sort out; }
 "#;
@@ -297,7 +302,7 @@ fn scontrol_shows_the_node_range_and_the_restarts_of_a_waiting_job() {
     let commands = r#"job=$(hold -H -N1-3)
         show() { scontrol show job $job | grep -o 'Restarts=[0-9]*\|NumNodes=[^ ]*' | xargs; }
         show; scontrol release $job; running 1; show
-        scontrol requeuehold $job; until [ -n "$(squeue -h -t PD)" ]; do sleep 0.05; done; show
+        requeue $job; show
         scontrol release $job; running 1; show"#;
     let rows = [
         "Restarts=0 NumNodes=1-3",
@@ -312,11 +317,10 @@ fn scontrol_shows_the_node_range_and_the_restarts_of_a_waiting_job() {
 fn each_run_is_booked_with_its_own_size() {
     let commands = "job=$(hold --exclusive --mem=0 -x n2,n5 -c7); running 1
         rerun() {
-            scontrol requeuehold $job; until [ -n \"$(squeue -h -t PD)\" ]; do sleep 0.05; done
-            dcctl reload >/dev/null; scontrol update job=$job $1; scontrol release $job; running 1
+            requeue $job; dcctl reload >/dev/null; scontrol update job=$job $1; scontrol release $job; running 1
         }
         rerun 'CPUsPerTask=1 ReqNodeList=n3'; rerun ReqNodeList=n3
-        scancel $job; until [ -z \"$(squeue -h)\" ]; do sleep 0.05; done
+        until [ -e began ]; do sleep 0.05; done; scancel $job; until [ -z \"$(squeue -h)\" ]; do sleep 0.05; done
         sacct -XDnP -o nodelist,alloctres; squeue -h -t all -o '%N %C'
         dcacct --json | grep -o '\"cores\": *[0-9]*' | tr -dc 0-9";
     let large = "n4|billing=8,cpu=8,gres/gpu=4,mem=16G,node=1";
@@ -335,10 +339,9 @@ fn an_update_is_checked_against_limits_like_a_submission() {
 
 #[test]
 fn an_update_changes_neither_earlier_runs_nor_the_pace_of_the_next() {
-    let commands = r#"requeue() { running 1; scontrol requeuehold $1; until [ -n "$(squeue -h -t PD)" ]; do sleep 0.05; done; }
-        job=$(hold -N1); requeue $job; scontrol update job=$job numnodes=2
+    let commands = r#"job=$(hold -N1); requeue $job; scontrol update job=$job numnodes=2
         sacct -XDnP -j $job -o nnodes,alloctres | head -n 1 | grep -o '^.\|node=.' | xargs; scancel $job
-        job=$(sbatch --parsable -o /dev/null -a1 -c4 --wrap '[ -e again ] || exec sleep 600; sleep 2'); requeue $job
+        job=$(sbatch --parsable -o /dev/null -a1 -c4 --wrap 'touch began; [ -e again ] || exec sleep 600; sleep 2'); requeue $job
         touch again; scontrol update job=$job cpuspertask=1 numcpus=1 mincpusnode=1; scontrol release $job
         run -d afterok:$job --wrap true; [ "$(sacct -XnP -j $job -o elapsedraw)" -ge 2 ] && echo whole"#;
     assert_prints(1, commands, &["1 node=1", "whole"]);
