@@ -263,8 +263,12 @@ fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
 /// A resume keeps the blocks of the first run, with their halos.
 fn blocks_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
     let SubtaskSource::Domain { split, .. } = typed.work else { return None };
-    let variables = record.subtasks.iter().next()?.args.to_vec();
-    let stored = variable_value(&variables, "DC_HALO").and_then(HaloSpec::parse);
+    let stored = if is_mesh(record.domain.as_ref()?) {
+        let width = super::check_domain_unchanged(record, true).ok()??.domain.mesh_halo_rings();
+        Some(HaloSpec { width, ..HaloSpec::NONE })
+    } else {
+        variable_value(&record.subtasks.iter().next()?.args.to_vec(), "DC_HALO").and_then(HaloSpec::parse)
+    };
     let [stored, given] = [stored, typed.halo].map(|halo| halo.unwrap_or(HaloSpec::NONE).to_string());
     if stored != given {
         return Some(("another --halo or --periodic", stored, given));
