@@ -131,7 +131,10 @@ def _uneven_cells(returned: Any, dims: Tuple[str, ...]) -> Any:
 
 
 def _inner_box(call: Call, candidates: Any) -> Optional[Box]:
-    """A small box off the block's edges, whose corner is the candidate nearest to the middle."""
+    """A small box within the block, whose corner is the candidate nearest to the middle.
+
+    It reaches the block's far edge rather than be one cell wide: on a slope, a mean of neighbours equals the cell alone.
+    """
     margins = [int(length > 2) for length in candidates.shape]
     inner = candidates[tuple(slice(margin, length - margin) for margin, length in zip(margins, candidates.shape))]
     if not inner.any():
@@ -141,7 +144,7 @@ def _inner_box(call: Call, candidates: Any) -> Optional[Box]:
         side = min(_SIDE_MAX, max(2, len(positions) // 3))
         lines = numpy.flatnonzero(inner.reshape(len(inner), -1).any(axis=1))
         corner = lines[abs(lines - (len(inner) - side) // 2).argmin()]
-        chosen = positions[margin:len(positions) - margin][corner:corner + side]
+        chosen = positions[margin + corner:margin + corner + side]
         box.append(slice(int(chosen[0]), int(chosen[-1]) + 1))
         inner = inner[corner]
     return tuple(box)

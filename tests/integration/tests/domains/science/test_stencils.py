@@ -133,6 +133,12 @@ class SeededBlocks(Case):
                 dc.map_blocks(function, given, halo=halo)
         dc.map_blocks(lambda block: block + block.mean() - block.mean() - 300, (data + 300).astype("f4"))
 
+    def test_a_mean_on_a_slope_is_refused_in_blocks_of_three_cells(self) -> None:
+        slope = xarray.DataArray(numpy.arange(16.0).reshape(4, 4), dims=("lat", "lon"))
+        self.random = mock.Mock(integers=lambda _: 0)
+        with mock.patch("dc._block_check._WEAK_CHECKS_MAX", 0), self.assertRaisesRegex(ValueError, "depend on the block"):
+            dc.map_blocks(smooth, slope)
+
     def test_squeeze_sees_both_axes(self) -> None:
         data = field()[:1]
         functions: List[Any] = [xarray.DataArray.squeeze, lambda block: block.squeeze().transpose("lon", "lat"), lambda block: block.squeeze() + block[0]]
