@@ -200,6 +200,23 @@ fn a_job_that_fills_every_spool_fails_and_frees_the_nodes() {
 }
 
 #[test]
+fn a_large_checkpoint_stays_when_something_else_takes_the_rest_of_the_disk() {
+    let Some(cluster) = start("a large checkpoint on a full disk", 1, "") else { return };
+    let script =
+        "dcspool restore >/dev/null && exit; head -c 9M /dev/zero | dcspool save --step 1; echo >>saved
+        until [ -e go ]; do sleep 0.05; done; echo | dcspool save --step 2";
+    let running = dcrun(&cluster, &format!("-w {}", cluster.host(1).name()), script).start();
+    wait_for_lines(&cluster, "saved", 1);
+    DiskFault::Full.begin(&cluster, 1);
+    write(&cluster, "go", "");
+    let _ = running.finish().assert_status(125);
+    DiskFault::Full.end(&cluster, 1);
+    cluster.wait_until_up(&NODES);
+    cluster.command(0, "dcrun").args("--resume 1").run().assert_status(0);
+    assert_eq!(read(&cluster, "saved"), "\n");
+}
+
+#[test]
 fn jobs_end_and_resume_on_a_read_only_disk() {
     let hooks = "prolog = '/bin/true'\nepilog = '/bin/true'";
     let Some(cluster) = start("a cancel on a read-only disk", 1, hooks) else { return };

@@ -6,6 +6,7 @@ use crate::cluster::preemption::stop_notes;
 use crate::cluster::priority::predict;
 use crate::cluster::state::entries::{JobEntry, ReplayedJobState};
 use crate::cluster::state::job_records::StoredJobRecord;
+use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::tables::ended_jobs::{EndedJob, Eviction, Room, Worth};
 use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, SubtaskPhase};
@@ -55,10 +56,11 @@ pub(super) fn record_job_end(
         resume::keep_unmerged_results(tables, id, out);
     } else {
         reason = failure_reason_of(tables, id, status).chars().take(REASON_CHARS_MAX).collect();
-        // Files that fill the spools would keep the nodes drained for all users, and for the job's own resume.
-        let has_filled_spool =
-            matches!(tables.jobs.live(id), Some(live) if live.faults().spool_failures.has_filled_spool);
-        if !has_filled_spool || status != exit::DC_ERROR {
+        // Results that fill the spools would keep the nodes drained for all users, and for the job's own resume. Checkpoints
+        // always stay, since another job may have taken the rest of the disk.
+        let fills_spools =
+            |live: &LiveJob| live.faults().spool_failures.has_filled_spool && !live.has_checkpoints;
+        if status != exit::DC_ERROR || !tables.jobs.live(id).is_some_and(fills_spools) {
             resume::keep_files_for_resume(tables, id, out);
         }
     }
