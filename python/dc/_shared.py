@@ -12,19 +12,33 @@ from typing import Optional
 _LINKS_MAX = 40
 
 
+def _is_planted(path: Path) -> bool:
+    """Whether a stranger has made this name in a public directory."""
+    if not os.path.lexists(path):
+        return False
+    parent = path.parent.stat()
+    is_public = parent.st_mode & stat.S_IWOTH or parent.st_mode & stat.S_ISVTX and parent.st_mode & stat.S_IWGRP
+    return bool(is_public) and path.lstat().st_uid not in (os.geteuid(), 0, parent.st_uid)
+
+
+def _is_planted_link(path: Path) -> bool:
+    """Whether this is a stranger's link at or below a planted name, which does not lead to that user's own file."""
+    if not path.is_symlink():
+        return False
+    owner = path.lstat().st_uid
+    if owner in (os.geteuid(), 0) or path.exists() and path.stat().st_uid == owner:
+        return False
+    directory = path.parent.resolve()
+    return any(map(_is_planted, (path, *path.parents, directory, *directory.parents)))
+
+
 def follow_trusted(path: Path) -> Path:
-    """Resolves a path. Refuses it if a stranger has made its last name in a public directory, or one to which that leads."""
+    """Resolves a path. Refuses it if its last name is planted, or one to which that leads, or a link on their way."""
     end = path
     for _ in range(_LINKS_MAX):
-        try:
-            found = end.lstat()
-        except (FileNotFoundError, NotADirectoryError):
-            return end.parent.resolve() / end.name
-        parent = end.parent.stat()
-        is_public = parent.st_mode & stat.S_IWOTH or parent.st_mode & stat.S_ISVTX and parent.st_mode & stat.S_IWGRP
-        if is_public and found.st_uid not in (os.geteuid(), 0, parent.st_uid):
+        if _is_planted(end) or any(map(_is_planted_link, (end, *end.parents))):
             raise PermissionError(f"another user has made {end} in a shared directory: choose another name")
-        if not stat.S_ISLNK(found.st_mode):
+        if not end.is_symlink():
             return end.resolve()
         end = end.parent / os.readlink(end)
     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))

@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The limit of Linux.
+/// Linux follows no more links in one path.
 const LINKS_MAX: usize = 40;
 
 /// Returns a name for something that is created later, or by another process.
@@ -119,15 +119,36 @@ pub(super) fn check_owner(path: &Path, owner: u32) -> Result<(), FileError> {
     if is_public && owner != parent.uid() { Err(planted(path)) } else { Ok(()) }
 }
 
+/// Refuses a stranger's link at or below a planted name, unless it leads to that user's own file. A stranger's directory
+/// alone may be that of a project.
+fn check_link(path: &Path, link: &Metadata) -> Result<(), FileError> {
+    let is_trusted = link.uid() == geteuid().as_raw() || link.uid() == 0;
+    if !link.is_symlink() || is_trusted || matches!(path.metadata(), Ok(end) if end.uid() == link.uid()) {
+        return Ok(());
+    }
+    let directory = parent_of(path).canonicalize().unwrap_or_default();
+    for name in path.ancestors().chain(directory.ancestors()) {
+        if matches!(name.symlink_metadata(), Ok(found) if check_owner(name, found.uid()).is_err()) {
+            return Err(planted(path));
+        }
+    }
+    Ok(())
+}
+
 /// Follows the links that the last component of `path` leads through. Returns where they end, and what is there.
 ///
 /// # Errors
-/// Another user has planted one of these names, or they cannot be looked up.
+/// Another user has planted one of these names or a link on their way, or they cannot be looked up.
 pub fn follow_trusted(path: &Path) -> Result<(PathBuf, Option<Metadata>), FileError> {
     let failed = |error| FileError::io(FileOp::Open, path, error);
     // A slash at the end would have the kernel follow the link.
     let mut end = PathBuf::from_iter(path.components());
     for _ in 0..LINKS_MAX {
+        for name in end.ancestors() {
+            if let Ok(found) = name.symlink_metadata() {
+                check_link(name, &found)?;
+            }
+        }
         let found = match end.symlink_metadata() {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok((end, None)),
             other => other.map_err(failed)?,

@@ -56,6 +56,7 @@ pub(crate) fn is_stream(path: &Path) -> bool {
 /// Opens a stream for writing. While a named pipe has no reader, retries until the job is stopped.
 fn open_when_reader_present(path: &Path, stopper: &MergeStopper) -> io::Result<File> {
     loop {
+        dc_sys::files::shared::follow_trusted(path)?;
         let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
         match File::options().append(true).custom_flags(flags).open(path) {
             Err(error) if error.raw_os_error() == Some(libc::ENXIO) => {

@@ -4,7 +4,7 @@
 use crate::own_descriptor;
 use crate::prepare::JobSetupError;
 use dc_model::job::MergeTarget;
-use dc_sys::files::AtomicFile;
+use dc_sys::files::{AtomicFile, shared};
 use nix::unistd::{AccessFlags, access};
 use std::fs::FileType;
 use std::os::unix::fs::FileTypeExt;
@@ -59,6 +59,7 @@ fn check_target(target: &MergeTarget) -> Result<(), String> {
     if !is_own && kind.is_none_or(|kind| kind.is_file()) {
         return check_parent_writable(path);
     }
+    shared::follow_trusted(path).map_err(|error| error.to_string())?;
     if target.kind.is_grid() {
         return Err("a grid can only be written to a regular file".to_owned());
     }

@@ -97,6 +97,7 @@ impl EventFile {
 
 /// Opens a named pipe for writing; `None` if it has no reader yet.
 fn open_pipe(path: &Path) -> io::Result<Option<File>> {
+    dc_sys::files::shared::follow_trusted(path)?;
     let opened = dc_sys::files::open_after_lease(|| {
         File::options().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)
     });

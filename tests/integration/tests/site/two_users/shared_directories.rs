@@ -118,6 +118,22 @@ fn a_name_of_the_users_choice_is_refused_if_another_user_has_made_it() {
 }
 
 #[test]
+fn no_link_in_another_users_directory_is_followed_and_no_pipe_of_theirs_is_written() {
+    let Some(site) = start("planted directories and pipes") else { return };
+    let script = r#"
+    bob mkdir -m 777 results; bob ln -s /home/ann/thesis results/out; bob ln -s /home/ann linked
+    bob mkfifo -m 666 pipe
+    for name in results/out linked/thesis linked/new pipe; do
+        refused 'another user' ann dcrun --local --merge concat:$name echo new
+        refused 'another user' ann dcrun --local --json=$name true
+        refused 'denied' ann dcrun -n 1 -o $name echo new
+    done
+    bob ln -s results project; ann dcrun --local -q -o project/log echo new
+    cat results/log; [ ! -e /home/ann/new ]"#;
+    assert_eq!(run(&site, script), "new\n");
+}
+
+#[test]
 fn a_step_does_not_run_where_another_user_has_taken_its_tmpdir() {
     let Some(site) = start("a step's TMPDIR") else { return };
     // For the step it is as if it came to another node.
@@ -173,6 +189,8 @@ fn python_follows_the_same_rules() {
         plant $kind $kind
         refused 'another user' call "follow_trusted(Path('$kind'))"
     done
+    bob ln -s /home/ann linked
+    refused 'another user' call "follow_trusted(Path('linked/new'))"
     install -m 640 -o ann -g extra /dev/null old; ann touch new
     call "copy_access(follow_trusted(Path('old')), Path('new'))"
     stat -c '%G %a' new"#;
