@@ -10,8 +10,10 @@ use dc_model::syntax::text::FileText;
 /// # Errors
 /// The list has no command, or a command contains a NUL byte.
 pub fn parse_commands(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, SubtaskListError> {
+    let text = FileText::decode(bytes).exact()?;
+    super::check_line_count(&text)?;
     let mut subtasks = Vec::new();
-    for (line, command) in (1..).zip(FileText::decode(bytes).exact()?.lines()) {
+    for (line, command) in (1..).zip(text.lines()) {
         let command = command.as_bytes().trim_ascii();
         if command.is_empty() || command.starts_with(b"#") {
             continue;

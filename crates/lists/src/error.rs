@@ -12,6 +12,8 @@ pub enum SubtaskListError {
     NoCommands,
     #[error("there are no weights; each line has the number of a rank")]
     NoWeights,
+    #[error("the list has more lines than the {} subtasks of a job: split it", dc_model::job::SUBTASKS_MAX)]
+    TooLong,
     #[error(transparent)]
     Encoding(#[from] EncodingError),
     #[error("{{{name}}} is no column ({columns}); write {{{{{name}}}}} to give the program {{{name}}}")]
@@ -38,6 +40,8 @@ pub enum SubtaskListError {
 /// An error in one line of a subtask list. Text from the file is escaped, and shortened if long.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ListLineError {
+    #[error("there are more than {} columns: pass such data in a file of its own", super::table::COLUMNS_MAX)]
+    TooManyColumns,
     /// A NUL byte, which no argument can hold.
     #[error("a NUL byte in column {column}; this is not a text file")]
     NulByte {

@@ -63,8 +63,23 @@ pub fn read_list(
     options: &SubtaskListOptions,
 ) -> Result<SubtaskList, SubtaskListError> {
     let text = FileText::decode(bytes).exact()?;
+    // JSON may have many lines for a row.
+    if !text.trim_start().starts_with('[') {
+        check_line_count(&text)?;
+    }
     let format = SubtaskListFormat::detect(extension, text.as_bytes(), options)?;
     parse_list(format, text.as_bytes(), options)
+}
+
+/// Refuses a list that no job can take, before its rows fill the memory. One line may be a header.
+fn check_line_count(text: &str) -> Result<(), SubtaskListError> {
+    let lines_max = dc_model::job::SUBTASKS_MAX as usize + 1;
+    let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    if text.len() > 2 * lines_max && lines.nth(lines_max).is_some() {
+        Err(SubtaskListError::TooLong)
+    } else {
+        Ok(())
+    }
 }
 
 /// Parses the decoded text of a subtask list in the given format.

@@ -12,6 +12,8 @@ use dc_model::Subtask;
 use dc_model::args::parameter_entry_prefix;
 use dc_model::syntax::size;
 
+/// A spreadsheet has no more columns either.
+pub(super) const COLUMNS_MAX: usize = 16_384;
 const BUILTIN_COLUMNS: [&str; 5] = ["name", "cells", "cores", "mem", "args"];
 /// If any cell count has a fraction, all cell counts are multiplied by this factor.
 const FRACTION_SCALE: u64 = 1000;
@@ -74,6 +76,9 @@ impl<'a> SubtaskListBuilder<'a> {
 
     /// Defines the columns from a header row.
     pub fn set_header(&mut self, header: &[&[u8]]) -> Result<(), ListLineError> {
+        if header.len() > COLUMNS_MAX {
+            return Err(ListLineError::TooManyColumns);
+        }
         let names: Vec<&[u8]> = header.iter().map(|name| name.trim_ascii()).collect();
         if let Some((_, theirs)) =
             self.options.columns.iter().find(|(_, theirs)| !names.contains(&theirs.as_bytes()))

@@ -28,6 +28,11 @@ fn a_list_has_a_greatest_length() {
     let test_dir = TestDir::new();
     assert_refused(&test_dir, "yes | dcrun --subtasks - true", "more than the 512 MiB");
     assert_refused(&test_dir, "truncate -s 1T list; dcrun --subtasks list true", "more than the 512 MiB");
+    let wide = "(seq -f c%.0f 20000 | paste -sd,; seq 20000 | paste -sd,) >wide.csv";
+    assert_refused(&test_dir, &format!("{wide}; dcrun --subtasks wide.csv true"), "16384 columns");
+    for options in ["--subtasks - true", "--commands -"] {
+        assert_refused(&test_dir, &format!("yes | head -n 16777218 | dcrun {options}"), "more lines than");
+    }
 }
 
 #[test]
