@@ -50,11 +50,23 @@ impl SharedFileLock {
         write: impl FnOnce(&mut LineCursor) -> nix::Result<usize>,
     ) -> nix::Result<()> {
         // Without locks only the job's first node gets here, and it has the file to itself.
-        let _ = set_lock(fd, libc::F_WRLCK);
+        let is_locked = fcntl(fd, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK))).is_ok();
+        if !is_locked && !self.has_only_readers(fd) {
+            let _ = set_lock(fd, libc::F_WRLCK);
+        }
         let written = self.refresh_len(fd, cursor).and_then(|len| Ok(len + write(cursor)? as i64));
         self.len = written.ok();
         let _ = set_lock(fd, libc::F_UNLCK);
         written.map(drop)
+    }
+
+    /// Whether the lock is a reader's, and no other node has written since this one. Any user who can read the file can take
+    /// such a lock and keep it.
+    fn has_only_readers(&self, fd: &OwnedFd) -> bool {
+        let mut lock = whole_file_lock(libc::F_WRLCK);
+        let is_read =
+            fcntl(fd, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && i32::from(lock.l_type) == libc::F_RDLCK;
+        is_read && matches!(fstat(fd), Ok(stat) if self.len.is_none_or(|len| len == stat.st_size))
     }
 
     /// Returns the file's length, after truncating it if it is from an earlier job.
@@ -135,6 +147,16 @@ mod tests {
             assert!(own.eq((0..2000).map(|i| format!("{name} {i}"))), "{name}");
         }
         assert_eq!(text.lines().count(), 6000);
+    }
+
+    #[test]
+    fn a_readers_lock_does_not_hold_up_the_only_writer() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fcntl(file.as_file(), FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_RDLCK))).unwrap();
+        let (mut file_lock, fd) = open(file.path(), 0);
+        let writer = std::thread::spawn(move || ["1\n", "2\n"].map(|line| append(&mut file_lock, &fd, line)));
+        dc_test_support::wait::until("the writes", || writer.is_finished().then_some(()));
+        assert_eq!(std::fs::read_to_string(file.path()).unwrap(), "1\n2\n");
     }
 
     #[test]
