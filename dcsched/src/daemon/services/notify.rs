@@ -24,8 +24,11 @@ const NOTIFY_SUBMIT_TRIES_MAX: u32 = 360;
 /// notification fits into one journal record.
 const ENV_BYTES_MAX: usize = 512 << 10;
 /// Shell script that runs the `--notify` command given as `$1`, and writes its output to a file only if there is any.
+/// The file keeps its random name if another user has taken the usual one.
 const NOTIFY_SCRIPT: &str = r#"out=$(/bin/sh -c "$1" 2>&1); status=$?
-[ -z "$out" ] || printf '%s\n' "$out" >"dc-$DC_NOTIFY_JOB.notify"; exit $status"#;
+log=dc-$DC_NOTIFY_JOB.notify
+[ -n "$out" ] && new=$(mktemp "$log.XXXXXXXX") && printf '%s\n' "$out" >"$new" && chmod =rw "$new" && mv -fT "$new" "$log"
+exit $status"#;
 
 /// Names the notification of one end of a job. A script that is requeued after its end has another end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

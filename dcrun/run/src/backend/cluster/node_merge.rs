@@ -21,10 +21,15 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// The arguments are dc.toml, dcrun and its arguments, which end with the job's number. Status 75 asks for another node.
+/// The log keeps its random name if another user has taken the usual one.
 const MERGE_SCRIPT: &str = r#"[ ! -e "$1" ] || export DC_CONFIG="$1"
 dcrun=$2; shift 2; for job; do :; done
 [ -x "$dcrun" ] || dcrun=$(command -v dcrun) || exit 75
-log=dc-$job.merge; true 2>/dev/null >>"$log" || exec "$dcrun" "$@"
+log=dc-$job.merge
+if [ -z "$(find "$log" -maxdepth 0 -type f -user "$(id -u)" -writable 2>/dev/null)" ]; then
+    new=$(mktemp "$log.XXXXXXXX" 2>/dev/null) || exec "$dcrun" "$@"
+    chmod =rw "$new"; mv -fT "$new" "$log" 2>/dev/null || log=$new
+fi
 "$dcrun" "$@" >>"$log" 2>&1; status=$?
 [ -s "$log" ] || rm -f "$log"; exit $status"#;
 

@@ -134,6 +134,20 @@ fn no_link_in_another_users_directory_is_followed_and_no_pipe_of_theirs_is_writt
 }
 
 #[test]
+fn the_logs_of_a_notification_and_a_merge_avoid_a_name_that_is_taken() {
+    let Some(site) = start("planted logs") else { return };
+    let script = r#"
+    for kind in file link; do
+        job=$(ann dcrun -q --detach -i none -n 1 --notify 'echo note' --result stdout --merge exec:cat \
+            sh -c "until [ -e go-$kind ]; do sleep 0.02; done; echo result")
+        plant $kind dc-$job.notify dc-$job.merge; touch go-$kind
+        until grep -qs note dc-$job.notify.*; do sleep 0.02; done
+        cat dc-$job.merge.* dc-$job.notify dc-$job.merge
+    done"#;
+    assert_eq!(run(&site, script), "result\nplanted\nplanted\nresult\nthesis\nthesis\n");
+}
+
+#[test]
 fn a_step_does_not_run_where_another_user_has_taken_its_tmpdir() {
     let Some(site) = start("a step's TMPDIR") else { return };
     // For the step it is as if it came to another node.
