@@ -33,6 +33,12 @@ pub struct FileSystemProbe(PathBuf, ProbeKind);
 #[derive(Debug)]
 pub struct FileSystemProbeResult(FileSystemProbe, Result<(), Errno>);
 
+impl FileSystemProbeResult {
+    pub fn is_full(&self) -> bool {
+        self.1 == Err(Errno::ENOSPC)
+    }
+}
+
 impl FileSystemProbe {
     pub fn run(self) -> FileSystemProbeResult {
         let Self(path, kind) = &self;

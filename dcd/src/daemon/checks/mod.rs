@@ -116,7 +116,14 @@ impl NodeDaemon {
         let system = &mut self.system;
         let times = (system.check_interval_ns(), system.settings.stall_timeout_ns());
         for probe in system.checks.file_systems.take_due_probes(&system.settings, times, now) {
-            system.workers.start_on_own_thread(move || WorkerMessage::FileSystemProbed(probe.run()));
+            let blobs = system.blob_store();
+            system.workers.start_on_own_thread(move || {
+                let result = probe.run();
+                if result.is_full() {
+                    blobs.evict_while_full();
+                }
+                WorkerMessage::FileSystemProbed(result)
+            });
         }
         system.checks.unkillable.expire(now);
         if system.checks.file_systems.has_room() {

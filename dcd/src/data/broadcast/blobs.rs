@@ -5,7 +5,8 @@
 use dc_model::cluster::files::hash_to_hex;
 use dc_spool::Spool;
 use dc_starter::transfer::job_files::JOB_FILE_MODE;
-use dc_sys::files::{AtomicFile, FileError, OpenDir, ReadOnlyFile};
+use dc_sys::files::{AtomicFile, FileError, OpenDir, ReadOnlyFile, probe_disk};
+use nix::errno::Errno;
 use nix::unistd::geteuid;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -76,18 +77,36 @@ impl BlobStore {
         file.commit(self.name(hash))
     }
 
-    /// Evicts files until `bytes` more of this user fit. Also removes files left by killed writers.
-    fn evict_to_fit(&self, bytes: u64) {
-        let mut all: Vec<(SystemTime, u64, Option<u32>, PathBuf)> = Vec::new();
-        let mut taken = BTreeMap::from([(self.user, bytes)]);
+    /// Evicts the oldest files while the disk is full, since that drains the node.
+    pub fn evict_while_full(&self) {
+        for (_, _, _, path) in self.list_by_age() {
+            if probe_disk(&self.root) != Err(Errno::ENOSPC) {
+                return;
+            }
+            let _ = std::fs::remove_file(path);
+        }
+    }
+
+    /// The time of each file's last use, its length, its user and its path.
+    fn list_by_age(&self) -> Vec<(SystemTime, u64, Option<u32>, PathBuf)> {
+        let mut all = Vec::new();
         for entry in std::fs::read_dir(&self.root).into_iter().flatten().flatten() {
             let Ok(stat) = entry.metadata() else { continue };
             let name = entry.file_name();
             let user = name.to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
-            *taken.entry(user).or_default() += stat.len();
             all.push((stat.modified().unwrap_or(SystemTime::UNIX_EPOCH), stat.len(), user, entry.path()));
         }
         all.sort();
+        all
+    }
+
+    /// Evicts files until `bytes` more of this user fit. Also removes files left by killed writers.
+    fn evict_to_fit(&self, bytes: u64) {
+        let mut all = self.list_by_age();
+        let mut taken = BTreeMap::from([(self.user, bytes)]);
+        for (_, len, user, _) in &all {
+            *taken.entry(*user).or_default() += len;
+        }
         while taken.values().sum::<u64>() > self.bytes_max
             && let Some(oldest) = (0..all.len()).rev().max_by_key(|position| taken[&all[*position].2])
         {

@@ -217,6 +217,17 @@ fn a_large_checkpoint_stays_when_something_else_takes_the_rest_of_the_disk() {
 }
 
 #[test]
+fn cached_files_of_bcast_make_room_on_a_full_disk() {
+    let Some(cluster) = start("a cache on a full disk", 1, "health_interval = '1s'") else { return };
+    write(&cluster, "data", &"x".repeat(4 << 20));
+    let options = format!("-w {} --bcast data", cluster.host(1).name());
+    dcrun(&cluster, &options, "true").run().assert_status(0);
+    DiskFault::Full.begin(&cluster, 1);
+    on_node(&cluster, 1, "until [ -z \"$(ls blobs)\" ]; do sleep 0.05; done");
+    cluster.wait_until_up(&NODES);
+}
+
+#[test]
 fn jobs_end_and_resume_on_a_read_only_disk() {
     let hooks = "prolog = '/bin/true'\nepilog = '/bin/true'";
     let Some(cluster) = start("a cancel on a read-only disk", 1, hooks) else { return };
