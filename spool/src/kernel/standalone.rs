@@ -58,6 +58,7 @@ pub(super) fn open_existing(
     disk: Arc<dyn DiskIo>,
     path: &Path,
 ) -> Result<Option<StandaloneSpool>, super::KernelError> {
+    dc_sys::files::shared::follow_trusted(path)?;
     let spool = match OpenDir::open_on(disk, path) {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other?,

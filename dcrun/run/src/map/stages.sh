@@ -179,9 +179,9 @@ meeting_directory() {
 
 # fetch URL: prints the path of a current copy in this node's cache, from which files go after a week without use.
 fetch() {
-    local cache=${DC_MAP_CACHE-} copy
-    [ -n "$cache" ] || cache=$(meeting_directory "/var/tmp/dc-map-cache-$UID") || return
+    local cache=${DC_MAP_CACHE:-/var/tmp} copy
     (umask 077 && mkdir -p "$cache") || return
+    [[ -O $cache && ! -k $cache && ! -L $cache ]] || cache=$(meeting_directory "$cache/dc-map-cache-$UID") || return
     copy=$cache/dc-$(printf %s "$1" | sha256sum | head -c 32)
     exec 9>"$copy.lock" && flock 9 || return
     find "$cache" -maxdepth 1 -name 'dc-*.lock' -mtime +7 | while read -r old; do rm -f "${old%.lock}"{,.version,.new,.lock}; done

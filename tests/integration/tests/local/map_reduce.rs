@@ -341,6 +341,13 @@ fn a_resume_is_refused_if_finished_pieces_no_longer_hold() {
 }
 
 #[test]
+fn a_cache_that_others_can_write_gets_a_private_directory() {
+    with_stages(
+        r#"mkdir -m 1777 cache; echo >a; [[ $(fetch rclone:$PWD/a) = $PWD/cache/dc-map-cache-$UID/* ]]"#,
+    );
+}
+
+#[test]
 fn a_cached_object_with_the_same_size_and_date_is_fetched_again() {
     with_stages(
         r#"export DC_MAP_CACHE=$PWD/cache

@@ -128,6 +128,8 @@ fn no_link_in_another_users_directory_is_followed_and_no_pipe_of_theirs_is_writt
         refused 'another user' ann dcrun --local --json=$name true
         refused 'denied' ann dcrun -n 1 -o $name echo new
     done
+    bob sh -c 'echo planted | dcspool save --step 1; chmod -R a+rwX dc-spool'
+    refused 'another user' ann dcspool restore
     bob ln -s results project; ann dcrun --local -q -o project/log echo new
     cat results/log; [ ! -e /home/ann/new ]"#;
     assert_eq!(run(&site, script), "new\n");
