@@ -119,6 +119,8 @@ fn check_options(job: &SavedJob) -> Result<(), RerunError> {
 fn change_of_whole_job(job: &SavedJob) -> Option<Change> {
     let cwd = PathBuf::from(job.cwd.clone());
     SourceCheck::changed_program(&job.programs)
+        // A sweep has no rows either if the disk had no room for them.
+        .or_else(|| SourceCheck::changed_program(&job.copied))
         .or_else(|| job.sources().first_differing(&cwd))
         .map(Change::File)
 }

@@ -343,7 +343,7 @@ fn a_resume_is_refused_if_finished_pieces_no_longer_hold() {
 #[test]
 fn a_cache_that_others_can_write_gets_a_private_directory() {
     with_stages(
-        r#"mkdir -m 1777 cache; echo >a; [[ $(fetch rclone:$PWD/a) = $PWD/cache/dc-map-cache-$UID/* ]]"#,
+        r#"DC_MAP_CACHE=$PWD/cache; mkdir -m 1777 cache; echo >a; [[ $(fetch rclone:$PWD/a) = $PWD/cache/dc-map-cache-$UID/* ]]"#,
     );
 }
 

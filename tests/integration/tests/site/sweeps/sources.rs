@@ -191,6 +191,14 @@ fn names_with_variables_are_inputs() {
 }
 
 #[test]
+fn a_changed_table_is_noticed_in_a_job_without_saved_rows() {
+    let desk = Desk::on_one_machine();
+    desk.output("printf 'x\\n1\\n' >one.csv; dcrun --mpi=native -n 1 --subtasks one.csv true");
+    desk.run("echo 2 >>one.csv; dcrun --rerun", 125)
+        .assert_stderr(&["has succeeded, but", "one.csv has changed"]);
+}
+
+#[test]
 fn a_changed_reducer_is_noticed() {
     let desk = Desk::on_one_machine();
     desk.output("echo 1 >a; echo cat >reduce; dcrun --map cat --reduce 'sh reduce' a");
