@@ -3,7 +3,7 @@
 use crate::attempt::table::AttemptEntry;
 use crate::job::StarterJob;
 use dc_model::node::tmpdir::{env_value, job_tmpdir};
-use dc_model::{LaunchStage, Outcome};
+use dc_model::{LaunchStage, Outcome, exit};
 use dc_sys::files::{call_within, free_bytes, is_disk_fault, probe_disk};
 use nix::errno::Errno;
 use nix::libc::{SIGABRT, SIGBUS};
@@ -98,7 +98,9 @@ impl SpoolWatch {
         let is_plain = job.is_script() || job.hello.options.mpi.is_step() || job.hello.options.protects_files;
         let saves =
             job.restart_file_options().is_some() || matches!(progress, Some(slot) if slot.uses_checkpoints());
-        let uses_spool = has_local_spool && (saves || !is_plain);
+        // A script's shell ends with this status if it cannot store the script in the spool.
+        let may_be_unstored = job.is_script() && report.outcome == Outcome::Exited(exit::DC_ERROR);
+        let uses_spool = has_local_spool && (saves || !is_plain || may_be_unstored);
         let tmpdir = match &job.hello.placement {
             Some(place) if job.is_script() => {
                 Some(job_tmpdir(env_value(&job.hello.env, "TMPDIR"), place.job, job.uuid))

@@ -175,6 +175,19 @@ fn work_leaves_a_bad_disk_at_once_and_a_programs_own_failure_stays() {
 }
 
 #[test]
+fn a_script_that_a_full_spool_may_have_cut_runs_elsewhere() {
+    let Some(cluster) = start("a script on a full spool", 1, "") else { return };
+    let script =
+        "hostname >>ran; [ $DC_ATTEMPT != 1 ] || { until [ -e go ]; do sleep 0.05; done; exit 125; }";
+    let running =
+        cluster.command(0, "dcbatch").env("TMPDIR", "/dev/shm").args("-W --wrap").arg(script).start();
+    wait_for_lines(&cluster, "ran", 1);
+    DiskFault::Full.begin(&cluster, if read(&cluster, "ran") == "n2\n" { 1 } else { 2 });
+    write(&cluster, "go", "");
+    running.finish().assert_status(0);
+}
+
+#[test]
 fn a_checkpoint_that_fits_only_elsewhere_moves_its_job() {
     let Some(cluster) = start("a disk with little room", 1, "") else { return };
     on_node(&cluster, 1, "head -c 21M /dev/zero >../filler");
