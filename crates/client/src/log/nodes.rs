@@ -11,6 +11,7 @@ use dc_node_client::output_file::{change_time_ms, open_regular, read_piece};
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -70,7 +71,14 @@ impl NodeOutputReader {
         offset: u64,
         limit: u32,
     ) -> Result<Option<FoundPiece>, NodeOutputError> {
-        let here = || open_regular(path).and_then(|file| read_piece(&file, offset, limit));
+        let uid = self.uid;
+        let here = || {
+            let file = open_regular(path)?;
+            if file.metadata()?.uid() != uid {
+                dc_sys::files::shared::follow_trusted(path)?;
+            }
+            read_piece(&file, offset, limit)
+        };
         let Some(node) = node else {
             return match here() {
                 Ok(piece) => Ok(Some(FoundPiece { piece, doubt: None })),
@@ -78,7 +86,6 @@ impl NodeOutputReader {
                 Err(error) => Err(NodeOutputError::Local(error)),
             };
         };
-        let uid = self.uid;
         let name = path.as_os_str().as_bytes().to_vec();
         let why = match self.ask(node, &DataRequest::ReadFile { uid, path: name, offset, limit }) {
             Ok(DataReply::FilePiece(Some(piece))) => return Ok(Some(FoundPiece { piece, doubt: None })),

@@ -130,6 +130,8 @@ fn no_link_in_another_users_directory_is_followed_and_no_pipe_of_theirs_is_writt
     done
     bob sh -c 'echo planted | dcspool save --step 1; chmod -R a+rwX dc-spool'
     refused 'another user' ann dcspool restore
+    job=$(ann dcbatch --parsable -W -o gone --wrap 'echo own'); rm gone; plant file gone
+    [ "$(ann dclog $job)" != planted ]
     bob ln -s results project; ann dcrun --local -q -o project/log echo new
     cat results/log; [ ! -e /home/ann/new ]"#;
     assert_eq!(run(&site, script), "new\n");
