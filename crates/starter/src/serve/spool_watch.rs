@@ -4,7 +4,7 @@ use crate::attempt::table::AttemptEntry;
 use crate::job::StarterJob;
 use dc_model::node::tmpdir::{env_value, job_tmpdir};
 use dc_model::{LaunchStage, Outcome, exit};
-use dc_sys::files::{call_within, free_bytes, is_disk_fault, probe_disk};
+use dc_sys::files::{call_within, free_bytes, is_disk_fault, probe_disk, shared};
 use nix::errno::Errno;
 use nix::libc::{SIGABRT, SIGBUS};
 use std::os::unix::fs::MetadataExt;
@@ -101,27 +101,28 @@ impl SpoolWatch {
         // A script's shell ends with this status if it cannot store the script in the spool.
         let may_be_unstored = job.is_script() && report.outcome == Outcome::Exited(exit::DC_ERROR);
         let uses_spool = has_local_spool && (saves || !is_plain || may_be_unstored);
-        let tmpdir = match &job.hello.placement {
+        let tmpdir_stem = match &job.hello.placement {
             Some(place) if job.is_script() => {
                 Some(job_tmpdir(env_value(&job.hello.env, "TMPDIR"), place.job, job.uuid))
             }
             _ => None,
         };
-        if refused.is_none() && !uses_spool && tmpdir.is_none() {
+        if refused.is_none() && !uses_spool && tmpdir_stem.is_none() {
             return None;
         }
 
         let (dir, filled_bytes) = (self.dir.clone(), self.filled_bytes);
         let look = move || {
-            let tmpdir = tmpdir.filter(|tmpdir| are_on_one_disk(tmpdir, &dir));
+            let mut tmpdirs = Vec::from_iter(tmpdir_stem.iter().flat_map(|stem| shared::find_own(stem)));
+            tmpdirs.retain(|tmpdir| are_on_one_disk(tmpdir, &dir));
             let errno = match refused {
                 Some(errno) => errno,
-                None if uses_spool || tmpdir.is_some() => {
+                None if uses_spool || !tmpdirs.is_empty() => {
                     probe_disk(&dir).err().filter(|errno| is_disk_fault(*errno))?
                 }
                 None => return None,
             };
-            let own_dirs = Vec::from_iter(tmpdir.into_iter().chain([dir]));
+            let own_dirs = Vec::from_iter(tmpdirs.into_iter().chain([dir]));
             if errno == Errno::ENOSPC && take_at_least(own_dirs, filled_bytes) {
                 return Some(Outcome::SPOOL_FILLED);
             }

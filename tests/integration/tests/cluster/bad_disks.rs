@@ -175,16 +175,20 @@ fn work_leaves_a_bad_disk_at_once_and_a_programs_own_failure_stays() {
 }
 
 #[test]
-fn a_script_that_a_full_spool_may_have_cut_runs_elsewhere() {
-    let Some(cluster) = start("a script on a full spool", 1, "") else { return };
-    let script =
-        "hostname >>ran; [ $DC_ATTEMPT != 1 ] || { until [ -e go ]; do sleep 0.05; done; exit 125; }";
-    let running =
-        cluster.command(0, "dcbatch").env("TMPDIR", "/dev/shm").args("-W --wrap").arg(script).start();
-    wait_for_lines(&cluster, "ran", 1);
-    DiskFault::Full.begin(&cluster, if read(&cluster, "ran") == "n2\n" { 1 } else { 2 });
-    write(&cluster, "go", "");
-    running.finish().assert_status(0);
+fn a_script_that_needs_the_full_disk_runs_elsewhere() {
+    // Status 125 is also that of a shell that cannot store the script in the spool.
+    for (prefix, status) in [("", 1), ("TMPDIR=/dev/shm", 125)] {
+        let Some(cluster) = start("a script on a full disk", 1, "") else { return };
+        let script = format!(
+            "hostname >>ran; [ $DC_ATTEMPT != 1 ] || {{ until [ -e go ]; do sleep 0.05; done; exit {status}; }}"
+        );
+        let running =
+            cluster.command(0, "env").args(&format!("{prefix} dcbatch -W --wrap")).arg(script).start();
+        wait_for_lines(&cluster, "ran", 1);
+        DiskFault::Full.begin(&cluster, if read(&cluster, "ran") == "n2\n" { 1 } else { 2 });
+        write(&cluster, "go", "");
+        running.finish().assert_status(0);
+    }
 }
 
 #[test]
