@@ -2,25 +2,14 @@
 
 use crate::prepare::JobSetupError;
 use dc_model::args::{ROW_NAME_VARIABLE, encode_variable_entry};
-use dc_model::job::{JobRecord, OutputTarget, StdinOption};
+use dc_model::job::{JobRecord, JobSubtasks, OutputTarget, StdinOption, StreamOptions};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, Subtask, SubtaskId};
 
 /// Turns `{COLUMN}` in the job's patterns into a placeholder, and checks that each row's value fits into a name.
 pub(crate) fn name_files_by_columns(record: &mut JobRecord) -> Result<(), JobSetupError> {
-    let mut columns = record.subtasks.parameters().to_vec();
-    if record.subtasks.iter().all(|subtask| subtask.name.is_some()) {
-        columns.push(b"name".to_vec());
-    }
     let streams = &mut record.options.streams;
-    for target in [&mut streams.stdout, &mut streams.stderr] {
-        if let Some(OutputTarget::File(pattern)) = target {
-            *pattern = with_placeholders(pattern, &columns);
-        }
-    }
-    if let StdinOption::File(pattern) = &mut streams.stdin {
-        *pattern = with_placeholders(pattern, &columns);
-    }
+    mark_columns(streams, &record.subtasks);
     let patterns = Vec::from_iter(streams.file_patterns().filter(FilePattern::has_column));
     if patterns.is_empty() {
         return Ok(());
@@ -35,6 +24,22 @@ pub(crate) fn name_files_by_columns(record: &mut JobRecord) -> Result<(), JobSet
         }
     }
     Ok(())
+}
+
+/// Gives the patterns the form in which a job's record has them.
+pub(crate) fn mark_columns(streams: &mut StreamOptions, subtasks: &JobSubtasks) {
+    let mut columns = subtasks.parameters().to_vec();
+    if subtasks.iter().all(|subtask| subtask.name.is_some()) {
+        columns.push(b"name".to_vec());
+    }
+    for target in [&mut streams.stdout, &mut streams.stderr] {
+        if let Some(OutputTarget::File(pattern)) = target {
+            *pattern = with_placeholders(pattern, &columns);
+        }
+    }
+    if let StdinOption::File(pattern) = &mut streams.stdin {
+        *pattern = with_placeholders(pattern, &columns);
+    }
 }
 
 fn with_name_variable(subtask: Subtask) -> Subtask {

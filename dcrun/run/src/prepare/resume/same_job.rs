@@ -1,6 +1,7 @@
 //! Checks that the job in the directory of `--continue` is the one that the command line describes.
 
 use super::check_owner;
+use crate::prepare::files::row_files::mark_columns;
 use crate::prepare::files::stdin::detect_original_stdin;
 use crate::prepare::restart_files::recipe_options;
 use crate::prepare::work::{BuiltSubtasks, build_subtasks, is_mesh};
@@ -39,17 +40,19 @@ pub(crate) fn check_same_job(
     };
     crate::script_step::tmpdir::rename_tmpdir(&mut record, at);
     crate::reuse::OutputFile::at_start();
+    let mut marked = typed.clone();
+    mark_columns(&mut marked.options.streams, &record.subtasks);
     let difference = command_difference(&record, typed, at, machine)
         .or_else(|| image_difference(&record, typed))
         .or_else(|| domain_difference(&record, typed, &at.cwd))
         .or_else(|| blocks_difference(&record, typed))
-        .or_else(|| output_difference(&record, typed))
+        .or_else(|| output_difference(&record, &marked))
         .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
         .or_else(|| chain_difference(&record, typed, &at.cwd))
         .or_else(|| merges_difference(&record, typed, &at.cwd))
         .or_else(|| directory_difference(&record, typed, &at.cwd))
-        .or_else(|| stdin_difference(&record, typed))
+        .or_else(|| stdin_difference(&record, &marked))
         .or_else(|| broadcast_difference(&record, typed, &at.cwd));
     let Some((what, stored, typed)) = difference else { return Ok(()) };
     // Report a running job as running, rather than as different.

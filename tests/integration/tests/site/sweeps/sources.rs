@@ -118,6 +118,14 @@ fn a_continued_job_takes_no_other_file_of_standard_input() {
 }
 
 #[test]
+fn a_continued_job_may_name_its_files_by_columns() {
+    let desk = Desk::on_one_machine();
+    let line = "dcrun --continue job --keep-going --subtasks files.csv -i {file} -o {file}.out -e {file}.err grep -v bad";
+    desk.run(&format!("{FILES}; {line}"), 1);
+    assert_eq!(desk.output(&format!("echo 3 >c; {line}; cat ?.out")), "1 2 3");
+}
+
+#[test]
 fn a_merge_gets_reduced_lines() {
     let desk = Desk::on_one_machine();
     let job = "printf 'k\\t1\\n' | tee a >b; dcrun --map cat --reduce sum --merge concat:all a b >/dev/null";
