@@ -195,6 +195,8 @@ def _own(key: str) -> Any:
         owner, name = _unpack.owner_of(key)
     except (AttributeError, RuntimeError):
         return _ABSENT
+    if type(owner) is _Withheld:
+        return _ABSENT
     return vars(owner).get(name, _ABSENT) if isinstance(owner, (type, types.ModuleType)) else getattr(owner, name, _ABSENT)
 
 

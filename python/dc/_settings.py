@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import types
+from contextlib import suppress
 from typing import Any, Dict, List, Optional, Tuple
 
 from . import _caches
@@ -103,8 +104,10 @@ class ModuleSettings:
     def _origin(self, value: Any) -> str:
         """Where an installed module has this object, such as `os.environ`. Each process has its own."""
         kind: Any = type(value)
-        if is_immutable_type(kind) or is_named(value):
-            return ""
+        # A proxy may refuse even to tell its class.
+        with suppress(Exception):
+            if is_immutable_type(kind) or is_named(value):
+                return ""
         if self._installed_count != self._module_count:
             self._installed_count = self._module_count
             others = [module for name, module in _modules().items() if name not in self._own]

@@ -7,11 +7,13 @@ import threading
 from contextlib import suppress
 from typing import Any, Dict
 
+from ._own_files import is_handle
+
 
 def reduce(obj: Any) -> Any:
-    """NotImplemented for any other object."""
+    """NotImplemented for any other object. A worker opens its own handles."""
     if issubclass(type(obj), threading.local):
-        return type(obj), (), dict(vars(obj))
+        return type(obj), (), {name: value for name, value in vars(obj).items() if not is_handle(value)}
     if type(obj) is not contextvars.ContextVar:
         return NotImplemented
     values = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 from contextlib import suppress
 from typing import Iterable, List
@@ -54,7 +55,8 @@ def of_name(path: str, keep: str) -> str:
         root = os.path.dirname(root)
     if root == "/":
         return ""
-    with suppress(ValueError):
+    # Before Python 3.10.5 a text such as [step-1] is an invalid pattern.
+    with suppress(ValueError, re.error):
         matches = glob.glob(glob.escape(root) + path[len(root) :], recursive=True)
         return _of_all([*matches, *(it for match in matches for it in _below(match, keep))], root, keep)
     return ""

@@ -35,15 +35,27 @@ def must_travel(base: Any, arrays: List[Any]) -> bool:
 
 
 def views_among(arrays: List[Any], base: Any) -> Set[int]:
-    """Their ids. An array of a subclass has more state, and so is copied."""
-    return {id(array) for array in arrays if array is not base and type(array) is type(base) and array.size}
+    """Their ids. An array of a subclass that is not NumPy's has unknown state, and so is copied."""
+    return {id(array) for array in arrays if array is not base and (type(array) is type(base) or _is_numpys_subclass(array)) and array.size}
+
+
+def _is_numpys_subclass(array: Any) -> bool:
+    kind = type(array)
+    return kind.__module__.partition(".")[0] == "numpy" and kind.__name__ in ("MaskedArray", "matrix", "recarray")
 
 
 def reduce(array: Any) -> Any:
     base = base_of(array)
     if is_mapped(array):
         return reduce_mapped(array)
-    return view, (base, array.ctypes.data - base.ctypes.data, array.shape, array.strides, array.dtype, array.flags.writeable)
+    place = base, array.ctypes.data - base.ctypes.data, array.shape, array.strides, array.dtype, array.flags.writeable
+    return (subclass_view, (type(array), vars(array), *place)) if _is_numpys_subclass(array) else (view, place)
+
+
+def subclass_view(kind: type, state: Any, *place: Any) -> Any:
+    array = view(*place).view(kind)
+    vars(array).update(state)
+    return array
 
 
 def view(base: Any, offset: int, shape: Any, strides: Any, dtype: Any, is_writable: bool) -> Any:

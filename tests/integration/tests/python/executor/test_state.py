@@ -329,6 +329,33 @@ class State(test_scripts.ScriptCase):
         """
         self.prints(script, "7.0 1.0 | 7.0 2.0 | True | 3.0 4.0")
 
+    def test_masked_arrays_and_matrices_share_the_memory_of_their_base(self) -> None:
+        script = """
+            import numpy
+            field = numpy.zeros(3)
+            sea, whole, row = numpy.ma.masked_array(field, [0, 1, 0], fill_value=9), numpy.ma.masked_array(field), field.view(numpy.matrix)
+            def total(value):
+                field[:] = value
+                return sea.sum(), sea.filled()[1], whole.sum(), whole.mask is numpy.ma.nomask, row.sum(), type(row).__name__
+            pool = Executor(1)
+            print(*pool.submit(total, 2).result())
+            sea[0] = numpy.ma.masked
+            print(*pool.submit(total, 3).result())
+        """
+        self.prints(script, "4.0 9.0 6.0 True 6.0 matrix | 3.0 9.0 9.0 True 9.0 matrix")
+
+    def test_a_worker_opens_its_own_connection_for_a_thread(self) -> None:
+        script = """
+            import sqlite3, threading
+            local = threading.local()
+            def ask():
+                if not hasattr(local, "connection"):
+                    local.connection = sqlite3.connect(":memory:")
+                return local.connection.execute("select 7").fetchone()[0]
+            print(ask(), Executor(1).submit(ask).result())
+        """
+        self.prints(script, "7 7")
+
     def test_every_change_to_a_long_bound_list_is_undone(self) -> None:
         script = """
             import functools
