@@ -83,7 +83,9 @@ class _Global:
 
     def begin_watch(self) -> None:
         """After pickling, which adds attributes to classes."""
-        unwatched = self.views | self.constants
+        # A view changes only with its base, unless it has a mask too.
+        masked = {id(array) for arrays in self.arrays.values() for array in arrays if type(array).__name__ == "MaskedArray"}
+        unwatched = (self.views - masked) | self.constants
         self.watch = Watch()
         self.watch.add([self.value, *self.bases], lambda value: id(value) in unwatched or is_imported(value))
 
@@ -386,7 +388,7 @@ class Globals:
         known.has_script_objects = any(type(member).__module__ == "__main__" for _, member in objects.values())
         known.begin_watch()
         if known.watch.opaque:
-            known.opaque = _state_of(pickled) if known.watch.opaque[0] is value else _opaque_state(known, self._store)
+            known.opaque = _state_of(pickled) if known.watch.opaque[0] is value and not known.views else _opaque_state(known, self._store)
 
         borrowed = self._borrowed(name, set(objects))
         if borrowed:

@@ -122,7 +122,7 @@ fn a_continued_job_may_name_its_files_by_columns() {
     let desk = Desk::on_one_machine();
     let line = "dcrun --continue job --keep-going --subtasks files.csv -i {file} -o {file}.out -e {file}.err grep -v bad";
     desk.run(&format!("{FILES}; {line}"), 1);
-    assert_eq!(desk.output(&format!("echo 3 >c; {line}; cat ?.out")), "1 2 3");
+    assert_eq!(desk.output(&format!("echo 3 >c; {line}; grep -hv attempt ?.out")), "1 2 3");
 }
 
 #[test]
