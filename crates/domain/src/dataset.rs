@@ -10,6 +10,8 @@ use crate::variable::{find_variable, locate_grid};
 pub(super) const READ_CHUNK_BYTES: u64 = 1 << 20;
 /// The most chunks of one grid. Each is looked for, also if a header of a few bytes only claims it.
 const CHUNKS_MAX: u64 = 1 << 20;
+/// The most cells in those chunks. Absent chunks take no room, and as much time as others.
+const CELLS_MAX: u64 = 1 << 36;
 /// The most bytes that are unpacked in one piece. A megabyte of a compressed file can claim a gigabyte.
 pub(super) const UNPACKED_BYTES_MAX: u64 = 1 << 30;
 
@@ -23,15 +25,20 @@ pub(super) fn check_chunks(
     let nth = header.variables.iter().position(|it| it.name == variable.name);
     let Some(lengths) = nth.and_then(|nth| data.chunk_lengths(nth)) else { return Ok(()) };
     let mut count: u64 = 1;
+    let mut cells: u64 = 1;
     let mut bytes = u64::from(variable.kind.bytes());
     for (dimension, length) in variable.dimensions.iter().rev().zip(lengths.into_iter().rev()) {
         bytes = bytes.saturating_mul(length);
         if is_read(*dimension) {
             count = count.saturating_mul(header.dimensions[*dimension].length.div_ceil(length.max(1)));
+            cells = cells.saturating_mul(header.dimensions[*dimension].length);
         }
     }
     if count > CHUNKS_MAX {
         return Err(DomainError::TooManyChunks { count, max: CHUNKS_MAX });
+    }
+    if cells > CELLS_MAX {
+        return Err(DomainError::TooManyValues { count: cells, max: CELLS_MAX });
     }
     if bytes > UNPACKED_BYTES_MAX {
         return Err(DomainError::ChunksTooLarge { bytes });

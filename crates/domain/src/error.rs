@@ -197,6 +197,8 @@ pub enum DomainError {
     OutOfMemory { bytes: u64 },
     #[error("it is stored in {count} chunks, and dc reads up to {max}: write it with larger chunks")]
     TooManyChunks { count: u64, max: u64 },
+    #[error("it has {count} values, and dc reads up to {max}: give a variable with fewer levels")]
+    TooManyValues { count: u64, max: u64 },
     #[error(
         "{bytes} bytes of it would be unpacked at once, which is too much: write it with smaller chunks or tiles"
     )]

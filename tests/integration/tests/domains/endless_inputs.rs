@@ -54,6 +54,22 @@ fn zarr_chunks_may_be_neither_countless_nor_huge() {
 }
 
 #[test]
+fn absent_zarr_chunks_and_pipes_take_no_endless_time() {
+    let test_dir = TestDir::new();
+    std::fs::create_dir_all(test_dir.path("a.zarr/v")).unwrap();
+    test_dir.write("a.zarr/.zgroup", r#"{"zarr_format":2}"#);
+    test_dir.write("a.zarr/v/.zattrs", r#"{"_ARRAY_DIMENSIONS":["z","y","x"]}"#);
+    nix::unistd::mkfifo(&test_dir.path("a.zarr/v/0.0.0"), nix::sys::stat::Mode::S_IRWXU).unwrap();
+    for (levels, reason) in [(1_000_000, "1000000000000 values"), (1, "a pipe")] {
+        let header = format!(
+            r#"{{"zarr_format":2,"shape":[{levels},1000,1000],"chunks":[1,1000,1000],"dtype":"|u1","fill_value":1}}"#
+        );
+        test_dir.write("a.zarr/v/.zarray", header);
+        assert_refused(&test_dir, "dcrun --plan -n 2 --domain weights:a.zarr:v", reason);
+    }
+}
+
+#[test]
 fn a_compressed_bomb_is_no_mesh() {
     let test_dir = TestDir::new();
     let line = "head -c 70M /dev/zero | gzip >owner.gz; cp owner.gz neighbour.gz; dcrun --plan -n 2 --domain owner.gz";

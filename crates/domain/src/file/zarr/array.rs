@@ -10,6 +10,7 @@ use dc_sys::files::read_open_input;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 /// How much of the chunks that successive rows share is kept, unless a single row needs more.
@@ -42,9 +43,14 @@ impl ZarrArray {
         if bytes_max > UNPACKED_BYTES_MAX {
             return Err(DomainError::ChunksTooLarge { bytes: bytes_max }.into());
         }
-        let mut bytes = match File::open(self.directory.join(self.layout.keys.file_name(indices))) {
+        let path = self.directory.join(self.layout.keys.file_name(indices));
+        let mut bytes = match path.metadata() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => read_open_input(&file?, UNPACKED_BYTES_MAX)?,
+            // The opening of a named pipe would wait for a writer.
+            Ok(found) if found.file_type().is_fifo() => {
+                return Err(io::Error::other("a chunk is a pipe").into());
+            }
+            _ => read_open_input(&File::open(path)?, UNPACKED_BYTES_MAX)?,
         };
         for codec in self.layout.codecs.iter().rev() {
             bytes = codecs::decode(codec, bytes, bytes_max)?;
