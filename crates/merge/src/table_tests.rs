@@ -33,8 +33,8 @@ fn plain_text_result_is_one_cell() {
     assert_eq!(merged_csv(&["0.5\n", "  7 \r\n", ""]), "eta,result,status\n1,0.5,done\n1,7,done\n1,,done\n");
     assert_eq!(merged_csv(&["a, \"b\"\nc\n"]), "eta,result,status\n1,\"a, \"\"b\"\"\nc\",done\n");
     // A spreadsheet must not run text as a formula.
-    let rows = merged_csv(&["=1+2", "-5", "@x", "-1+x", "-1.0D+03 +2"]).replace(",done\n1,", ";");
-    assert_eq!(rows, "eta,result,status\n1,'=1+2;-5;'@x;'-1+x;-1.0D+03 +2,done\n");
+    let rows = merged_csv(&["=1+2", "-5", "@x", "-1+x", "-1.0D+03 2", "-1 -2"]).replace(",done\n1,", ";");
+    assert_eq!(rows, "eta,result,status\n1,'=1+2;-5;'@x;'-1+x;-1.0D+03 2;'-1 -2,done\n");
 }
 
 #[test]

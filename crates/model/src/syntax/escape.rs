@@ -23,8 +23,11 @@ pub fn escape_formula(cell: &[u8]) -> Cow<'_, [u8]> {
     let is_number = |word: &str| {
         word.trim_end_matches('%').replace(['d', 'D'], "e").replace(',', ".").parse::<f64>().is_ok()
     };
-    let are_numbers =
-        || std::str::from_utf8(cell).is_ok_and(|text| text.split_ascii_whitespace().all(is_number));
+    // A spreadsheet adds up numbers that have only signs between them.
+    let are_numbers = || {
+        let words = std::str::from_utf8(cell).unwrap_or("=").split_ascii_whitespace();
+        words.clone().all(is_number) && !words.skip(1).any(|word| word.starts_with(['+', '-']))
+    };
     // A spreadsheet may remove the blanks before a formula.
     match cell.trim_ascii_start().first() {
         Some(b'=' | b'+' | b'-' | b'@') if !are_numbers() => [b"'", cell].concat().into(),
