@@ -95,7 +95,7 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     batch::apply_rerun_order(&mut cli);
     let mut warnings = slurm_only::check_slurm_only_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
-        warnings.extend(check_foreign_directives(&script, header.is_empty())?);
+        check_foreign_directives(&script)?;
     }
     warnings.extend(translate::translate_sbatch_options(&mut cli.options, &script.name)?);
     cli.sched.outage_wait =
@@ -202,15 +202,15 @@ fn directive_words(command: &mut Command, script: &BatchScript) -> Result<Vec<St
     checked.map_err(bad_option_error)
 }
 
-/// Rejects or warns about PBS and LSF directives, which Slurm obeys but dc does not.
-fn check_foreign_directives(script: &BatchScript, is_alone: bool) -> Result<Option<String>, CliError> {
+/// Refuses PBS and LSF directives, which Slurm obeys but dc does not.
+fn check_foreign_directives(script: &BatchScript) -> Result<(), CliError> {
     let has =
         |mark: &&str| script.leading_comment_lines(true).any(|(_, line)| line.starts_with(mark.as_bytes()));
     match ["#PBS ", "#BSUB "].into_iter().find(has) {
-        Some(mark) if is_alone => {
+        Some(mark) => {
             Err(slurm_error(format!("{mark}lines are not read: write #SBATCH lines, or give --ignore-pbs")))
         }
-        mark => Ok(mark.map(|mark| format!("only the #SBATCH lines count, not the {mark}lines"))),
+        None => Ok(()),
     }
 }
 
