@@ -62,7 +62,7 @@ pub(super) fn record_script(
         recording.add_piped_script(&script.text);
     }
     if let Some(array) = record.options.array.clone() {
-        note_sources(record, &[], request.resource_request.waits != Default::default());
+        note_sources(record, &[], &[], request.resource_request.waits != Default::default());
         recording.add_sources(record, &[]);
         recording.add_programs_in(&script.text, &record.cwd);
         let task_file = cli.options.array.as_deref().and_then(super::array::task_file);

@@ -13,8 +13,9 @@ use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+const UNLOGGED_FILE: &str = "unlogged";
 /// A smaller file is never shortened.
 const FILE_BYTES_MAX: u64 = 512 << 10;
 /// The room for the newest lines about starts and ends, for the newest reports, and for jobs whose end is unknown.
@@ -71,7 +72,22 @@ fn open_for_appending(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-pub(crate) fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
+/// Appends a line. A full disk or a read-only home must not keep a job from running, but `last` must then not name an
+/// earlier job. So a line that is lost dates an empty file, which needs no room.
+pub(crate) fn log_job(path: &Path, line: &impl Serialize) {
+    if append_to_history_file(path, line).is_err() {
+        let _ = File::create(path.with_file_name(UNLOGGED_FILE))
+            .and_then(|it| it.set_modified(SystemTime::now()));
+    }
+}
+
+/// When the history in this directory has last lost a job's line, in ms since 1970.
+pub(crate) fn unlogged_unix_ms(directory: &Path) -> Option<u64> {
+    let modified = directory.join(UNLOGGED_FILE).metadata().ok()?.modified().ok()?;
+    modified.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+}
+
+pub(super) fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(line)?;
     bytes.push(b'\n');
     let mut file = open_for_appending(path)?;
@@ -190,7 +206,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn log_job(path: &Path, uuid: &str, cwd: &str, spool: &Path, id: Option<u64>, end: Option<&str>) {
+    fn log_sample(path: &Path, uuid: &str, cwd: &str, spool: &Path, id: Option<u64>, end: Option<&str>) {
         let began = json!({"event": "began", "uuid": uuid, "unix_s": now_unix_s(), "host": local_host_name(),
             "spool": spool, "cwd": cwd, "command": "x".repeat(2000), "id": id});
         append_to_history_file(path, &began).unwrap();
@@ -207,16 +223,23 @@ mod tests {
         let path = &dir.path().join("jobs");
         let gone = &dir.path().join("gone");
         std::fs::write(dir.path().join(dc_spool::layout::JOB_FILE), "").unwrap();
-        log_job(path, "removed", "/a", gone, None, Some("failed"));
-        log_job(path, "failed", "/b", dir.path(), None, Some("failed"));
-        log_job(path, "later", "/b", gone, None, Some("done"));
-        log_job(path, "detached", "/c", gone, Some(1), None);
+        log_sample(path, "removed", "/a", gone, None, Some("failed"));
+        log_sample(path, "failed", "/b", dir.path(), None, Some("failed"));
+        log_sample(path, "later", "/b", gone, None, Some("done"));
+        log_sample(path, "detached", "/c", gone, Some(1), None);
         std::thread::scope(|scope| {
             for thread in 0..4 {
                 scope.spawn(move || {
                     for run in 0..300 {
-                        log_job(path, &format!("{thread}-{run}"), "/d", gone, None, Some("done"));
-                        log_job(path, &format!("kept-{thread}-{run}"), "/e", gone, Some(2), Some("failed"));
+                        log_sample(path, &format!("{thread}-{run}"), "/d", gone, None, Some("done"));
+                        log_sample(
+                            path,
+                            &format!("kept-{thread}-{run}"),
+                            "/e",
+                            gone,
+                            Some(2),
+                            Some("failed"),
+                        );
                     }
                 });
             }

@@ -5,7 +5,8 @@
 
 mod file;
 
-pub(crate) use file::append_to_history_file;
+use file::append_to_history_file;
+pub(crate) use file::{log_job, unlogged_unix_ms};
 
 use super::job_report::{FormattedReport, MeasuredRun};
 use super::prepare::{ProcessEnv, read_job_report_data, state_directory};
@@ -142,10 +143,11 @@ impl HistoryWriter {
         let _ = append_to_history_file(&self.path, &saved);
     }
 
-    /// Appends a line to the job history. Errors are ignored: a full disk or a read-only home must not keep a job from
-    /// running.
     fn append_line(&self, line: &JobLogLine) {
-        let _ = append_to_history_file(&self.path, line);
+        match line {
+            JobLogLine::Began { .. } => log_job(&self.path, line),
+            _ => drop(append_to_history_file(&self.path, line)),
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! in a file beside the job log. The scheduler adds the jobs that neither file has.
 
 use super::{IdentifiedJob, JobResolver, NamedJob, NamingError, NumberedJob, Purpose, own_uid};
-use crate::history::{append_to_history_file, now_unix_ms};
+use crate::history::{log_job, now_unix_ms, unlogged_unix_ms};
 use dc_client::ClusterError;
 use dc_client::history::{JobLogPath, state_directory};
 use dc_model::JobUuid;
@@ -29,13 +29,13 @@ fn submissions_path() -> Option<PathBuf> {
     Some(state_directory(|name| std::env::var_os(name))?.join(SUBMISSIONS_FILE))
 }
 
-/// Notes that this process has submitted a job. Errors are ignored, as those of the job log are.
+/// Notes that this process has submitted a job.
 pub fn record_submission(uuid: JobUuid, id: u64) {
     let Some(path) = submissions_path() else { return };
     let Ok(cwd) = std::env::current_dir() else { return };
     let cwd = cwd.as_path().into();
     let start = JobStart { uuid: uuid.to_string(), id: Some(id), unix_ms: now_unix_ms(), cwd };
-    let _ = append_to_history_file(&path, &start);
+    log_job(&path, &start);
 }
 
 fn read_submissions() -> Vec<JobStart> {
@@ -63,6 +63,10 @@ impl JobResolver<'_> {
             Ok(None) => {}
             Err(_) if purpose.only_looks() && latest.is_some() => {}
             Err(error) => return Err(error.into()),
+        }
+        let unlogged_ms = submissions_path().and_then(|path| unlogged_unix_ms(path.parent()?));
+        if !purpose.only_looks() && latest.is_some_and(|start| Some(start.unix_ms) < unlogged_ms) {
+            return Err(NamingError::Unlogged);
         }
         if let Some(start) = latest
             && let Some(uuid) = JobUuid::parse(&start.uuid)

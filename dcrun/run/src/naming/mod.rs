@@ -32,6 +32,10 @@ pub const LAST: &str = "last";
 
 #[derive(Debug, Error)]
 pub enum NamingError {
+    #[error(
+        "your last job is unknown, because your job log had no room for it: name the job, or start it anew"
+    )]
+    Unlogged,
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(

@@ -207,7 +207,7 @@ pub enum JobSetupError {
     /// The job to resume belongs to another user.
     #[error("{} is a job of user {}: only that user can resume it", escaped(dir), escaped(owner))]
     NotOwner { dir: PathBuf, owner: String },
-    #[error("its finished subtasks have worked in the TMPDIR of the script's earlier run, which is gone")]
+    #[error("it has worked in the TMPDIR of the script's earlier run, which is gone")]
     ResultsInOldTmpdir,
     #[error(
         "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \

@@ -12,6 +12,8 @@ use crate::script_step::file_fingerprint;
 use dc_config::UserDirs;
 use dc_model::job::RestartFileOptions;
 use dc_sys::files::escaped;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -51,6 +53,7 @@ pub(crate) fn apply(
         for text in outcome.doubts.iter().chain(&outcome.warnings) {
             messages::print_message(&say(text));
         }
+        job.files_of_recipe = outcome.read_names.iter().map(PathBuf::from).collect();
         defaults = outcome.options;
     }
     let Some(mut files) = job.restart_files.resolve(defaults).map_err(|error| error.to_string())? else {
@@ -93,7 +96,13 @@ fn apply_recipe(
         has_marker: job.restart_files.checkpoint_done.is_some(),
         dcrun: std::env::current_exe().unwrap_or_else(|_| "dcrun".into()).display().to_string(),
     };
-    let mut outcome = recipe.apply(&subjects, &|file| read_text(&cwd.join(file)))?;
+    let inputs = RefCell::new(Vec::new());
+    let mut outcome = recipe.apply(&subjects, &|file| {
+        inputs.borrow_mut().push(file.to_owned());
+        read_text(&cwd.join(file))
+    })?;
+    let names = BTreeSet::from_iter(outcome.read_names.drain(..).chain(inputs.take()));
+    outcome.read_names.extend(names.into_iter().filter(|name| cwd.join(name).is_file()));
     let with_fingerprint = |name: String| Some(format!("{name} ({})", file_fingerprint(&cwd.join(&name))?));
     outcome.options.data_file = outcome.options.data_file.and_then(with_fingerprint);
     Ok(outcome)

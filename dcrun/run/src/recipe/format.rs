@@ -181,6 +181,7 @@ pub(crate) struct Recipe {
     pub(super) saved_by_exit: bool,
     pub(super) interval: Option<u32>,
     pub(super) include: Option<LineRegex>,
+    pub(super) reads: Option<LineRegex>,
     pub(super) continuation: Option<LineRegex>,
     pub(super) variables: Option<VariableSyntax>,
     #[serde(default)]

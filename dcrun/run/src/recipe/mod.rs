@@ -44,6 +44,8 @@ pub(crate) struct RecipeSubjects {
 #[derive(Debug)]
 pub(crate) struct RecipeOutcome {
     pub options: RestartFileOptions,
+    /// The words of the input that may name files which the program reads.
+    pub read_names: Vec<String>,
     /// Why a restart may give a wrong result.
     pub doubts: Vec<String>,
     pub warnings: Vec<String>,

@@ -56,7 +56,17 @@ impl<'a> RecipeRun<'a> {
             warnings.extend(rule.warning.clone());
         }
         doubts.extend(self.doubt_of_unknown_names());
-        Ok(RecipeOutcome { options: self.options()?, doubts, warnings })
+        Ok(RecipeOutcome { options: self.options()?, read_names: self.read_names(), doubts, warnings })
+    }
+
+    fn read_names(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(self.value(DATA_FILE_VALUE));
+        for found in self.recipe.reads.iter().flat_map(|it| it.0.captures_iter(self.text(RuleSubject::Input)))
+        {
+            let words = first_group(&found).split_whitespace();
+            names.extend(words.map(|word| word.trim_matches(['"', '\'']).to_owned()));
+        }
+        names
     }
 
     fn applies(&self, rule: &CheckRule) -> bool {

@@ -73,6 +73,8 @@ pub(crate) struct NewJobRequest {
     pub restart_files: RestartFileArgs,
     /// The name or file of `--recipe`.
     pub recipe: Option<String>,
+    /// The files that the program reads according to its recipe, by their names in the ranks' directory.
+    pub files_of_recipe: Vec<PathBuf>,
     /// Options for a cluster.
     pub nodes: ClusterOptions,
 }
@@ -199,6 +201,7 @@ pub(super) fn parse_new_job_task(
     let job = NewJobRequest {
         wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
         may_begin_again: has_restarts_or_stall && allows_restarts,
+        files_of_recipe: Vec::new(),
         insists_on_restarts: cli.restarts.is_some() && allows_restarts,
         restart_files: cli.restart_files,
         recipe: cli.recipe,

@@ -84,13 +84,15 @@ impl KeptRows {
         let shared = check.shared_change(sent);
         let subtasks = record.subtasks.iter().filter(|subtask| subtask.cells > 0);
         for ((&(number, _), subtask), fate) in today.iter().zip(subtasks).zip(&mut self.fates) {
-            if !matches!(fate, RowFate::Kept(_)) {
-                continue;
-            }
-            let change = shared.clone().or_else(|| check.own_change(number, subtask));
-            if let Some(change) = change.or_else(|| check.lost_output(number, subtask)) {
+            if matches!(fate, RowFate::Kept(_)) {
+                let change = shared.clone().or_else(|| check.own_change(number, subtask));
+                let Some(change) = change.or_else(|| check.lost_output(number, subtask)) else { continue };
                 self.first_change.get_or_insert(change);
                 *fate = RowFate::Outdated;
+            }
+            // A row that has failed has fed no other.
+            if shared.is_none() && *fate != RowFate::NotDone {
+                check.on_repeated(number, subtask);
             }
         }
         // Nobody can take the lines of one row out of a file of all.

@@ -24,7 +24,12 @@ pub(crate) fn record_dcrun_job(
     at: &ProcessEnv,
 ) -> Result<Option<Recording>, RerunError> {
     let sent = Vec::from_iter(job.nodes.bcast.iter().map(|file| at.cwd.join(file)));
-    crate::reuse::note_sources(record, &sent, job.nodes.dependencies != Default::default());
+    crate::reuse::note_sources(
+        record,
+        &sent,
+        &job.files_of_recipe,
+        job.nodes.dependencies != Default::default(),
+    );
     let list_file = match &job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => Some(file),
         _ => None,

@@ -5,7 +5,7 @@
 
 use super::members::{Members, Places};
 use super::names::{
-    file_of_subtask, names_of_all, output_name_matches, own_names, reads_own_stdin, shared_names, stdin_name,
+    OwnNames, file_of_subtask, output_name_matches, reads_own_stdin, shared_names, stdin_name,
 };
 use super::pipe::PipedInput;
 use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
@@ -15,7 +15,7 @@ use dc_model::Subtask;
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_starter::stdio::old_output::epoch_ns;
 use dc_sys::files::escaped;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
@@ -34,6 +34,8 @@ pub enum Change {
     File(PathBuf),
     #[error("{} has changed while the job ran, and dc cannot tell whether the job itself has written it", escaped(.0))]
     DuringRun(PathBuf),
+    #[error("{} is written again by an earlier row", escaped(.0))]
+    Remade(PathBuf),
     #[error("the pipe on standard input has changed, or is too long or slow to compare")]
     Pipe,
     #[error(
@@ -60,7 +62,10 @@ pub(crate) struct SourceCheck<'a> {
     no_inputs: Vec<(u64, u64)>,
     /// For each name that was looked up, the name of its first file that has changed.
     known: HashMap<PathBuf, Option<PathBuf>>,
+    own_names: OwnNames<'a>,
     names_of_all: Vec<PathBuf>,
+    /// The files that subtasks have written which run again.
+    remade: HashSet<PathBuf>,
     /// For each subtask that was asked about and had files of its own at the start: one that has changed during the run.
     rewritten: Vec<Option<PathBuf>>,
     present_pipe: Option<PipedInput>,
@@ -90,13 +95,16 @@ impl<'a> SourceCheck<'a> {
             Some(PipedInput::Whole(_)) => PipedInput::of(stdin, KNOWN_PIPE_TIMEOUT_MS),
             Some(_) => PipedInput::of(stdin, UNKNOWN_PIPE_TIMEOUT_MS),
         };
+        let own_names = OwnNames::of_job(record);
         Self {
             record,
             earlier,
             end,
             no_inputs,
             known: HashMap::new(),
-            names_of_all: names_of_all(record),
+            names_of_all: own_names.of_all(),
+            own_names,
+            remade: HashSet::new(),
             rewritten: Vec::new(),
             present_pipe,
         }
@@ -104,7 +112,7 @@ impl<'a> SourceCheck<'a> {
 
     /// A change of an input that all subtasks have. `sent` are the files of `--bcast`.
     pub(crate) fn shared_change(&mut self, sent: &[PathBuf]) -> Option<Change> {
-        let names = [&shared_names(self.record), sent].concat();
+        let names = [&shared_names(self.record), sent, &self.earlier.files_of_recipe()].concat();
         if let Some(change) = self.first_change(&names) {
             return Some(change);
         }
@@ -125,7 +133,10 @@ impl<'a> SourceCheck<'a> {
             let changed = self.has_file_changed(&name, true).then(|| name.clone());
             self.known.insert(name, changed);
         }
-        let mut names = own_names(self.record, number, subtask);
+        let mut names = self.own_names.of(number, subtask);
+        if let Some(name) = names.iter().find(|name| self.remade.contains(*name)) {
+            return Some(Change::Remade(locate(self.record, name)));
+        }
         if let Some(change) = self.first_change(&names) {
             return Some(change);
         }
@@ -137,6 +148,18 @@ impl<'a> SourceCheck<'a> {
             self.rewritten.push(names.into_iter().find(|name| self.differs_from_note(name)));
         }
         None
+    }
+
+    /// Notes that a subtask runs again, so that a later one that reads its output has a change.
+    pub(crate) fn on_repeated(&mut self, number: u32, subtask: &Subtask) {
+        for name in self.own_names.maybe_written(number, subtask) {
+            if !self.names_of_all.contains(&name)
+                && let Some((path, _)) = self.input_file(&name)
+                && self.run().contains(&changed_ns(&path))
+            {
+                self.remade.insert(name);
+            }
+        }
     }
 
     /// A subtask's own file that has changed during the run, after [`Self::own_change`] was asked about all whose work would
@@ -203,6 +226,7 @@ impl<'a> SourceCheck<'a> {
 
     /// Adds to the sources of the run that begins what the earlier one has shown.
     pub(crate) fn renewed_sources(&self, mut sources: Sources) -> Sources {
+        sources.of_recipe.clone_from(&self.earlier.of_recipe);
         for (name, state) in &mut sources.files {
             let FileState::Present { modified_ns, .. } = state else { continue };
             let was_absent = match self.earlier.state_of(name) {
@@ -264,8 +288,10 @@ impl<'a> SourceCheck<'a> {
         let mut dates = members.files.iter().chain(&members.directories).map(date_of);
         let has_output = self.end.was_killed || dates.any(|date| self.run().contains(&date));
         let is_shared = self.names_of_all.iter().any(|shared| shared == name);
+        let has_input = members.files.iter().any(|member| date_of(member) < self.earlier.began_ns);
         // What the user adds to the job's output, such as a plot, is no input.
-        let ignores_new_files = self.end.was_killed || has_output && (is_shared || noted_count.is_some());
+        let ignores_new_files =
+            self.end.was_killed || has_output && (is_shared || noted_count.is_some() && !has_input);
         for member in &members.files {
             let Some((_, file)) = self.input_file(member) else { continue };
             let is_noted = self.earlier.state_of(&noted_name(self.record, member)).is_some();
@@ -307,6 +333,9 @@ impl<'a> SourceCheck<'a> {
         let Some((path, file)) = self.input_file(name) else { return false };
         let changed_ns = changed_ns(&path);
         if let Some(state) = self.earlier.state_of(&noted_name(self.record, name)) {
+            if matches!(state, FileState::Absent) {
+                return !self.end.was_killed && created_ns(&file) > self.end.time_ns;
+            }
             let is_only_read = is_stdin || self.is_mapper(name, &file);
             return (is_only_read || !self.run().contains(&changed_ns)) && state.differs_from(&path, &file);
         }

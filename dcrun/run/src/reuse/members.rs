@@ -99,11 +99,13 @@ fn has_other_uses(places: Places<'_>, directory: &Path) -> bool {
     is_public || [Some(places.cwd), places.home, state.as_deref()].into_iter().flatten().any(is_below)
 }
 
-/// The names that a shell would put for a pattern. One without a directory or an extension is taken for arithmetic.
+/// The names that a shell would put for a pattern. One without a directory, a stem or an extension is taken for
+/// arithmetic.
 fn matches_of(places: Places<'_>, name: &Path) -> Option<impl Iterator<Item = PathBuf> + use<>> {
-    let pattern = name.to_str().filter(|text| text.contains(['*', '?', '[']))?;
-    let (_, ending) = pattern.rsplit_once(['/', '.'])?;
-    if !pattern.contains('/') && !ending.starts_with(char::is_alphabetic) {
+    let pattern = &*with_stars_for_braces(name.to_str()?);
+    let (_, ending) = pattern.rsplit_once(['/', '.']).unwrap_or_default();
+    let has_word = [pattern, ending].iter().any(|part| part.starts_with(char::is_alphabetic));
+    if !pattern.contains(['*', '?', '[']) || !has_word && !pattern.contains('/') {
         return None;
     }
     let (start, rest) = match pattern.strip_prefix("~/") {
@@ -115,4 +117,21 @@ fn matches_of(places: Places<'_>, name: &Path) -> Option<impl Iterator<Item = Pa
     let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
     let paths = glob::glob_with(pattern.to_str()?, options).ok()?.flatten();
     Some(paths.map(move |path| start.join(path.strip_prefix(&base).unwrap_or(&path))))
+}
+
+/// Puts `*` for each list or range of bash, which matches all that it stands for.
+fn with_stars_for_braces(name: &str) -> String {
+    let mut pieces = name.split('{');
+    let mut pattern = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        match piece.split_once('}') {
+            Some((inside, rest))
+                if !pattern.ends_with('$') && (inside.contains(',') || inside.contains("..")) =>
+            {
+                pattern = format!("{}*{rest}", pattern.trim_end_matches('*'));
+            }
+            _ => pattern.extend(["{", piece]),
+        }
+    }
+    pattern
 }

@@ -12,7 +12,7 @@ mod sources;
 
 pub(crate) use check::{Change, SourceCheck};
 pub(crate) use members::{Members, Places};
-pub(crate) use names::{names_in_arguments, names_in_word, output_name_matches};
+pub(crate) use names::{names_in_arguments, names_of_any_subtask, output_name_matches};
 pub(crate) use output::OutputFile;
 pub(crate) use pipe::peek_piped_input;
 pub use sources::note_sources;

@@ -29,6 +29,18 @@ pub(crate) fn names_in_word(word: &[u8], env: &[Vec<u8>]) -> Vec<PathBuf> {
     names
 }
 
+/// Like [`names_in_word`], with a pattern for each name that has a variable of a single subtask.
+pub(crate) fn names_of_any_subtask(word: &[u8], env: &[Vec<u8>]) -> Vec<PathBuf> {
+    let value_of = |variable: &str| shared_value(env, variable);
+    let of_any = |variable: &str| value_of(variable).or(is_of_subtask(variable).then_some(b"*"));
+    let own = written_names(word).into_iter().filter(|name| expand(name, value_of).is_none());
+    names_in_word(word, env).into_iter().chain(own.filter_map(|name| expand(name, of_any))).collect()
+}
+
+fn is_of_subtask(variable: &str) -> bool {
+    NUMBER_VARIABLES.contains(&variable) || variable.starts_with("DC_PARAM_")
+}
+
 /// The value of a variable that all ranks and runs of a job share.
 fn shared_value<'a>(env: &'a [Vec<u8>], variable: &str) -> Option<&'a [u8]> {
     let is_set_anew = variable.starts_with("DC_") || variable.starts_with("SLURM_") || variable == "TMPDIR";
@@ -37,7 +49,7 @@ fn shared_value<'a>(env: &'a [Vec<u8>], variable: &str) -> Option<&'a [u8]> {
 
 /// Replaces the variables in a name. `None` if it has none, or one that is not known.
 fn expand<'a>(name: &[u8], value_of: impl Fn(&str) -> Option<&'a [u8]>) -> Option<PathBuf> {
-    let name = str::from_utf8(name).ok().filter(|name| name.contains('$') && !name.contains(' '))?;
+    let name = str::from_utf8(name).ok().filter(|name| name.contains('$'))?;
     let text_of = |variable: &str| value_of(variable).map(|value| str::from_utf8(value).ok()).ok_or(());
     let expanded = shellexpand::env_with_context(name, text_of).ok()?;
     (may_be_name(expanded.as_bytes()) && !expanded.contains('$')).then(|| PathBuf::from(&*expanded))
@@ -65,7 +77,7 @@ fn written_names(word: &[u8]) -> Vec<&[u8]> {
             let name = name.split(is_shell_separator).next().unwrap_or_default();
             if !name.is_empty() && !std::mem::take(&mut is_written) && !is_search_path(name) {
                 parts.push(name);
-                parts.extend(name.split(|byte| b"=,:@".contains(byte)));
+                parts.extend(name.split(|byte| b"=,:@{}".contains(byte)));
             }
             is_written |= piece.ends_with(b">");
         }
@@ -108,29 +120,20 @@ pub(super) fn shared_names(record: &JobRecord) -> Vec<PathBuf> {
     names
 }
 
-/// The shared names, and those that the first and the last subtask both have, such as words after a placeholder.
-pub(super) fn names_of_all(record: &JobRecord) -> Vec<PathBuf> {
-    let of_subtask = |number: u32| match record.subtasks.get(SubtaskId(number)) {
-        Some(subtask) => own_names(record, number, subtask),
-        None => Vec::new(),
-    };
-    let of_last = of_subtask(record.subtasks.len().saturating_sub(1));
-    let mut names = shared_names(record);
-    names.extend(of_subtask(0).into_iter().filter(|name| of_last.contains(name)));
+/// The names in the arguments of all subtasks.
+pub(crate) fn names_in_arguments(record: &JobRecord) -> BTreeSet<PathBuf> {
+    let own = OwnNames::of_job(record);
+    let mut names = BTreeSet::from_iter(shared_names(record));
+    for (number, subtask) in numbered_subtasks(record) {
+        names.extend(own.in_arguments(number, subtask));
+    }
     names
 }
 
-/// The names in the arguments of all subtasks.
-pub(crate) fn names_in_arguments(record: &JobRecord) -> BTreeSet<PathBuf> {
-    let mut names = BTreeSet::from_iter(shared_names(record));
-    for subtask in record.subtasks.iter() {
-        for entry in subtask.args.iter() {
-            if let SubtaskArgEntry::Argument(word) = entry.into() {
-                names.extend(names_in_word(word, &record.env));
-            }
-        }
-    }
-    names
+/// Each subtask with its number or, in an array, its index.
+pub(super) fn numbered_subtasks(record: &JobRecord) -> impl Iterator<Item = (u32, &Subtask)> {
+    let indices = record.options.array.iter().flat_map(|array| array.indices());
+    indices.chain(0..).zip(record.subtasks.iter())
 }
 
 /// The file on a subtask's standard input.
@@ -143,32 +146,88 @@ pub(super) fn stdin_name(record: &JobRecord, number: u32, subtask: &Subtask) -> 
     }
 }
 
-/// The names of a subtask's standard input, those in its own arguments and columns, and those with its own variables.
-pub(super) fn own_names(record: &JobRecord, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
-    let mut names = Vec::from_iter(stdin_name(record, number, subtask));
-    let mut words = shared_words(record);
-    let mut own_env = Vec::from(NUMBER_VARIABLES.map(|name| format!("{name}={number}").into_bytes()));
-    for entry in subtask.args.iter() {
-        match entry.into() {
-            SubtaskArgEntry::Argument(word) => {
-                names.extend(names_in_word(word, &record.env));
-                words.push(word.to_vec());
-            }
-            SubtaskArgEntry::Variable(variable) => {
+/// Finds the names that differ between the subtasks of a job.
+pub(super) struct OwnNames<'a> {
+    record: &'a JobRecord,
+    /// The names in the shared arguments that have a variable without a shared value.
+    unexpanded: Vec<Vec<u8>>,
+}
+
+impl<'a> OwnNames<'a> {
+    pub fn of_job(record: &'a JobRecord) -> Self {
+        let words = shared_words(record);
+        let unexpanded = words.iter().flat_map(|word| unexpanded_names(word, &record.env)).collect();
+        Self { record, unexpanded }
+    }
+
+    /// The names of a subtask's standard input, and those in its arguments and columns.
+    pub fn of(&self, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
+        let mut names = Vec::from_iter(stdin_name(self.record, number, subtask));
+        names.extend(self.in_arguments(number, subtask));
+        for entry in subtask.args.iter() {
+            if let SubtaskArgEntry::Variable(variable) = entry.into() {
                 let value = variable.splitn(2, |byte| *byte == b'=').nth(1);
-                names.extend(names_in_word(value.unwrap_or_default(), &record.env));
-                own_env.push(variable.to_vec());
+                names.extend(names_in_word(value.unwrap_or_default(), &self.record.env));
             }
-            SubtaskArgEntry::Program { .. } => {}
         }
+        names
     }
-    let of_job = |variable: &str| shared_value(&record.env, variable);
-    for name in words.iter().filter(|word| word.contains(&b'$')).flat_map(|word| written_names(word)) {
-        if expand(name, of_job).is_none() {
-            names.extend(expand(name, |variable| env_value(&own_env, variable).or_else(|| of_job(variable))));
+
+    /// The names that a subtask may write to, which include the targets of `>`.
+    pub fn maybe_written(&self, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
+        let mut names = self.of(number, subtask);
+        for entry in subtask.args.iter() {
+            if let SubtaskArgEntry::Argument(word) = entry.into() {
+                let after_arrows = word.split(|byte| *byte == b'>').skip(1);
+                names.extend(after_arrows.flat_map(|text| names_in_word(text, &self.record.env)));
+            }
         }
+        names
     }
-    names
+
+    /// The shared names, and those that the first and the last subtask both have, such as words after a placeholder.
+    pub fn of_all(&self) -> Vec<PathBuf> {
+        let of_subtask = |number: u32| match self.record.subtasks.get(SubtaskId(number)) {
+            Some(subtask) => self.of(number, subtask),
+            None => Vec::new(),
+        };
+        let of_last = of_subtask(self.record.subtasks.len().saturating_sub(1));
+        let mut names = shared_names(self.record);
+        names.extend(of_subtask(0).into_iter().filter(|name| of_last.contains(name)));
+        names
+    }
+
+    /// The names in a subtask's own arguments, and those with its own variables.
+    fn in_arguments(&self, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
+        let env = &self.record.env;
+        let mut names = Vec::new();
+        let mut unexpanded = Vec::new();
+        let mut own_env = Vec::from(NUMBER_VARIABLES.map(|name| format!("{name}={number}").into_bytes()));
+        for entry in subtask.args.iter() {
+            match entry.into() {
+                SubtaskArgEntry::Argument(word) => {
+                    names.extend(names_in_word(word, env));
+                    unexpanded.extend(unexpanded_names(word, env));
+                }
+                SubtaskArgEntry::Variable(variable) => own_env.push(variable.to_vec()),
+                SubtaskArgEntry::Program { .. } => {}
+            }
+        }
+        let value_of = |variable: &str| env_value(&own_env, variable).or_else(|| shared_value(env, variable));
+        names.extend(self.unexpanded.iter().chain(&unexpanded).filter_map(|name| expand(name, value_of)));
+        names
+    }
+}
+
+fn unexpanded_names(word: &[u8], env: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    if !word.contains(&b'$') {
+        return Vec::new();
+    }
+    let mut names = written_names(word);
+    names.retain(|name| {
+        name.contains(&b'$') && expand(name, |variable| shared_value(env, variable)).is_none()
+    });
+    names.into_iter().map(<[u8]>::to_vec).collect()
 }
 
 /// Whether a subtask gets dcrun's standard input. Items are compared with their log instead.
@@ -229,6 +288,8 @@ mod tests {
             ("@list", "list"),
             ("cat \"$DATA/a.dat\"", "/data/a.dat"),
             ("cat ${DATA}.$DATA", "/data./data"),
+            ("cat \"$DATA/a b.dat\"", "/data/a b.dat"),
+            ("cat {a,b}", "b"),
             ("./fit <a.dat|sort", "a.dat"),
             ("cat 'a b.dat' >out", "a b.dat"),
             ("echo >log; cat a.dat", "a.dat"),

@@ -4,7 +4,7 @@
 
 use super::OutputFile;
 use super::members::{Members, Places};
-use super::names::{own_names, shared_names};
+use super::names::{OwnNames, numbered_subtasks, shared_names};
 use super::pipe::PipedInput;
 use dc_client::history::JobLogPath;
 use dc_model::job::{FileIdentity, JobRecord, OriginalStdin};
@@ -56,7 +56,7 @@ impl HashedFile {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum FileState {
-    /// If there is such a file later, it was no input of this run.
+    /// If the run has made such a file, it is no input.
     Absent,
     /// An earlier run of the job has made the file.
     Made,
@@ -94,6 +94,9 @@ impl RunEnd {
 pub(crate) struct Sources {
     pub(super) began_ns: u64,
     pub(super) files: Vec<(JobLogPath, FileState)>,
+    /// The files that the program reads because its input names them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) of_recipe: Vec<JobLogPath>,
     /// Whether the job may name further files.
     pub(super) has_more: bool,
     pub(super) pipe: Option<PipedInput>,
@@ -102,10 +105,11 @@ pub(crate) struct Sources {
     pub(super) output_inode: Option<u64>,
 }
 
-/// Notes the sources of a new job in its record. `sent` are the files of `--bcast`. A job that `waits` for others may get
-/// its input from them.
-pub fn note_sources(record: &mut JobRecord, sent: &[PathBuf], waits: bool) {
-    let mut sources = Sources::observe(record, sent);
+/// Notes the sources of a new job in its record. `sent` are the files of `--bcast`, and `of_recipe` those that its input
+/// names. A job that `waits` for others may get its input from them.
+pub fn note_sources(record: &mut JobRecord, sent: &[PathBuf], of_recipe: &[PathBuf], waits: bool) {
+    let mut sources = Sources::observe(record, &[sent, of_recipe].concat());
+    sources.of_recipe = of_recipe.iter().map(|name| noted_name(record, name)).collect();
     if waits {
         sources.files.retain(|(_, state)| !matches!(state, FileState::Absent));
         sources.has_more = true;
@@ -117,7 +121,7 @@ pub fn note_sources(record: &mut JobRecord, sent: &[PathBuf], waits: bool) {
 }
 
 impl Sources {
-    pub(crate) fn observe(record: &JobRecord, sent: &[PathBuf]) -> Self {
+    pub(crate) fn observe(record: &JobRecord, unnamed: &[PathBuf]) -> Self {
         let mut sources = Self {
             began_ns: clock_ns(ClockId::CLOCK_REALTIME_COARSE),
             has_more: record.subtasks.len() as usize > NOTED_SUBTASKS_MAX,
@@ -125,11 +129,10 @@ impl Sources {
             output_inode: OutputFile::at_start().map(|file| file.inode),
             ..Self::default()
         };
-        let indices = record.options.array.iter().flat_map(|array| array.indices());
-        let first = indices.chain(0..).zip(record.subtasks.iter()).take(NOTED_SUBTASKS_MAX);
-        let own = first.flat_map(|(number, subtask)| own_names(record, number, subtask));
-        let mut names = VecDeque::from_iter(shared_names(record).into_iter().chain(sent.iter().cloned()));
-        names.extend(own);
+        let own = OwnNames::of_job(record);
+        let first = numbered_subtasks(record).take(NOTED_SUBTASKS_MAX);
+        let mut names = VecDeque::from_iter(shared_names(record).into_iter().chain(unnamed.iter().cloned()));
+        names.extend(first.flat_map(|(number, subtask)| own.of(number, subtask)));
         let mut seen = HashSet::new();
         let mut unhashed_bytes = HASHED_BYTES_MAX;
         while let Some(name) = names.pop_front() {
@@ -163,6 +166,10 @@ impl Sources {
             sources.files.push((noted_name(record, &name), state));
         }
         sources
+    }
+
+    pub(crate) fn files_of_recipe(&self) -> Vec<PathBuf> {
+        self.of_recipe.iter().cloned().map(PathBuf::from).collect()
     }
 
     pub(super) fn state_of(&self, noted: &JobLogPath) -> Option<&FileState> {

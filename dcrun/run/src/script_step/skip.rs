@@ -10,7 +10,9 @@ use crate::messages;
 use crate::prepare::step::StdoutKind;
 use crate::prepare::{ProcessEnv, find_kernel};
 use crate::request::{NewJobRequest, RunOptions, Verbosity};
-use crate::reuse::{Members, OutputFile, Places, names_in_word, output_name_matches, peek_piped_input};
+use crate::reuse::{
+    Members, OutputFile, Places, names_of_any_subtask, output_name_matches, peek_piped_input,
+};
 use crate::signals::has_received;
 use dc_client::ClusterError;
 use dc_model::cluster::script_run::DoneStep;
@@ -354,7 +356,7 @@ fn output_options() -> Vec<OsString> {
 fn named_files(kernel: &[OsString], cwd: &Path) -> Vec<(PathBuf, Option<String>)> {
     let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), value.as_bytes()].join(&b'='));
     let env = Vec::from_iter(env);
-    let names = kernel.iter().skip(1).flat_map(|word| names_in_word(word.as_bytes(), &env));
+    let names = kernel.iter().skip(1).flat_map(|word| names_of_any_subtask(word.as_bytes(), &env));
     let mut files = Vec::new();
     for name in names.take(u128::BITS as usize) {
         let fingerprint = fingerprint(&name, cwd);

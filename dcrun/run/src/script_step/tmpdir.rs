@@ -52,17 +52,18 @@ pub(crate) fn rename_tmpdir(record: &mut JobRecord, at: &ProcessEnv) -> bool {
 /// Prepares a resumed job for this run's TMPDIR. `has_done_subtasks`: whether some would not run again.
 ///
 /// # Errors
-/// If those may have left their results in the earlier TMPDIR.
+/// If the job may have left its results in the earlier TMPDIR.
 pub(crate) fn follow_tmpdir(
     record: &mut JobRecord,
     has_done_subtasks: bool,
     at: &ProcessEnv,
 ) -> Result<(), JobSetupError> {
     let has_renamed_paths = rename_tmpdir(record, at);
-    if has_renamed_paths && has_done_subtasks && record.options.merges.is_empty() {
+    let Some(tmpdir) = at.var(TMPDIR_VARIABLES[0]).map(Path::new) else { return Ok(()) };
+    let has_lost_files = is_cwd_in(record, tmpdir) && !are_other_files_stored(record, tmpdir);
+    if has_renamed_paths && (has_done_subtasks || has_lost_files) && record.options.merges.is_empty() {
         return Err(JobSetupError::ResultsInOldTmpdir);
     }
-    let Some(tmpdir) = at.var(TMPDIR_VARIABLES[0]).map(Path::new) else { return Ok(()) };
     let inside = [tmpdir.as_os_str().as_bytes(), b"/"].concat();
     let is_used = has_renamed_paths || record.env.iter().any(|variable| contains(variable, &inside));
     if is_used && !are_other_files_stored(record, tmpdir) {
@@ -77,9 +78,12 @@ pub(crate) fn follow_tmpdir(
 fn are_other_files_stored(record: &JobRecord, tmpdir: &Path) -> bool {
     let Some(files) = &record.options.node.restart_files else { return false };
     let is_independent = record.subtasks.len() > 1 && record.options.mpi.is_none();
-    let is_cwd_there = matches!(tmpdir.canonicalize(), Ok(real) if record.cwd.starts_with(&real));
     let has_pattern_there = files.patterns.iter().any(|pattern| Path::new(pattern).starts_with(tmpdir));
-    !is_independent && (is_cwd_there || has_pattern_there)
+    !is_independent && (is_cwd_in(record, tmpdir) || has_pattern_there)
+}
+
+fn is_cwd_in(record: &JobRecord, tmpdir: &Path) -> bool {
+    matches!(tmpdir.canonicalize(), Ok(real) if record.cwd.starts_with(&real))
 }
 
 struct TmpdirRenaming<'a> {

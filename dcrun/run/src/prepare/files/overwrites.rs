@@ -76,6 +76,9 @@ impl CommandFiles {
         {
             read("the job's recipe", Path::new(recipe));
         }
+        for file in &job.files_of_recipe {
+            read("the job's input", &job.chdir.clone().unwrap_or_default().join(file));
+        }
         if let Some(directory) = &job.chain.start_from {
             read("the state of --start-from", &directory.join(layout::STATE_FILE));
         }

@@ -84,7 +84,8 @@ impl EarlierWork<'_> {
                 false => JobSetupError::Outdated(why),
             })?;
         }
-        sources.renewed_sources(Sources::observe(record, &[])).store_in(record);
+        let present = Sources::observe(record, &Sources::of_job(record).files_of_recipe());
+        sources.renewed_sources(present).store_in(record);
         Ok(outdated)
     }
 
@@ -99,9 +100,14 @@ impl EarlierWork<'_> {
         if let Some(path) = SourceCheck::changed_program(programs).or_else(|| changed_mesh(record)) {
             return Err(Change::File(path).into());
         }
-        // A batch script runs from its first line, and its steps look after themselves.
+        // A batch script without a save runs from its first line, and its steps look after themselves.
         if record.options.array.is_none() && record.submitted_script().is_some() {
-            return Ok(Vec::new());
+            let has_save = record.options.failure.has_restart_files
+                || self.state.subtasks.iter().any(|entry| entry.checkpoints.is_some());
+            return match sources.shared_change(&[]).filter(|_| has_save) {
+                Some(change) => Err(change.into()),
+                None => Ok(Vec::new()),
+            };
         }
         // A repeated command line starts its program anew under any launcher.
         if !run_options.continues && !run_options.continues_in_rerun && self.would_overwrite_files(record) {
@@ -131,6 +137,7 @@ impl EarlierWork<'_> {
                     }
                     first_change.get_or_insert(change);
                     outdated.push(id);
+                    subtask.into_iter().for_each(|subtask| sources.on_repeated(number, subtask));
                     is_kept = false;
                 }
             }

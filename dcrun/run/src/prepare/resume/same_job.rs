@@ -291,14 +291,12 @@ fn output_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDif
     for (what, stored, given) in
         [("another -o", &stored.stdout, &given.stdout), ("another -e", &stored.stderr, &given.stderr)]
     {
-        if let Some(OutputTarget::File(pattern)) = given
-            && stored != given
-        {
-            let stored = match stored {
-                Some(OutputTarget::File(pattern)) => quoted_line(&[pattern]),
-                _ => "none".to_owned(),
-            };
-            return Some((what, stored, quoted_line(&[pattern])));
+        let [stored, given] = [stored, given].map(|target| match target {
+            Some(OutputTarget::File(pattern)) => quoted_line(&[pattern]),
+            _ => "none".to_owned(),
+        });
+        if stored != given {
+            return Some((what, stored, given));
         }
     }
     None

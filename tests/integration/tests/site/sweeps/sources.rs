@@ -369,3 +369,90 @@ fn a_resume_on_other_ranks_does_not_cut_tiles_anew() {
         desk.run(&format!("dcrun --resume job -n {ranks}"), 125).assert_stderr(&["--split"]);
     }
 }
+
+#[test]
+fn names_in_braces_and_files_that_appear_later_are_inputs() {
+    for (code, edit, expected) in [
+        ("cat in/{x}-{a,b}.txt", "echo 7 >in/2-b.txt", "1 7"),
+        ("cat in/{x}-{1..2}.txt", "echo 7 >in/2-1.txt", "1 7"),
+        ("cat in/extra{x} || echo 1", "echo 7 >in/extra2", "1 7"),
+        ("cat in/{x}/*.txt; touch in/{x}/log", "echo 7 >in/2/new.txt", "1 7"),
+    ] {
+        let desk = Desk::on_one_machine();
+        desk.output(&format!(
+            "for x in 1 2 3; do mkdir -p in/$x; echo 1 | tee in/$x-a.txt in/$x-b.txt in/$x-1.txt in/$x-2.txt >in/$x/a.txt; done
+            sleep 0.02; dcrun --subtasks runs.csv --merge concat:all bash -c '{code}'"
+        ));
+        desk.run(&format!("{edit}; dcrun --rerun"), 0).assert_stderr(&["keeps 2 rows"]);
+        assert_eq!(desk.output("sort -u all"), expected, "{code}");
+    }
+}
+
+#[test]
+fn a_line_runs_again_with_the_line_that_feeds_it() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("lines", "cat first >second\ncat second >third\ncat third >fourth\ncat runs.csv >other\n");
+    desk.output("echo 1 >first; dcrun -n 1 --commands lines");
+    desk.run("echo 7 >first; dcrun --rerun", 0).assert_stderr(&["keeps 1 "]);
+    assert_eq!(desk.output("cat fourth"), "7");
+}
+
+#[test]
+fn names_with_a_subtasks_variables_are_neither_overwritten_nor_skipped() {
+    let desk = Desk::on_cluster();
+    desk.run("echo 1 >in.0; dcrun -n 1 -o in.%T sh -c 'cat in.$DC_SUBTASK'", 125)
+        .assert_stderr(&["replaced"]);
+    let script = "#!/bin/sh
+        echo ${SLURM_RESTART_COUNT:-0} >in.0
+        dcrun --skip-if-done -o seen sh -c 'cat in.$DC_SUBTASK'
+        [ -e again ] || { touch again; dcctl requeue $DC_JOB_ID; sleep 600; }";
+    desk.dir.write("job", script);
+    assert_eq!(desk.output("dcbatch -W --requeue job >/dev/null; cat seen"), "1");
+}
+
+#[test]
+fn a_continued_job_needs_its_file_of_output_again() {
+    let desk = Desk::on_one_machine();
+    desk.run("dcrun --continue job -n 1 -o log false", 1);
+    desk.run("dcrun --continue job -n 1 false", 125).assert_stderr(&["another -o"]);
+}
+
+#[test]
+fn the_files_that_a_recipe_finds_are_inputs() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("lmp", "#!/bin/sh\necho >a.restart; sleep 0.1; exit 1\n");
+    desk.dir.write("in.melt", "read_data atoms\ninclude forces\nrestart 10 a.restart b.restart\nrun 100\n");
+    desk.dir.write("forces", "pair_style eam\npair_coeff * * Cu.eam\n");
+    let job = "--recipe lammps -n 1 ./lmp -in in.melt";
+    desk.output("chmod +x lmp; echo 1 | tee atoms >Cu.eam");
+    desk.run(&format!("dcrun -o atoms {job}"), 125).assert_stderr(&["the job's input"]);
+    for file in ["forces", "Cu.eam"] {
+        desk.run(&format!("dcrun {job}"), 1);
+        desk.run(&format!("echo >>{file}; dcrun --resume"), 125)
+            .assert_stderr(&[&format!("{file} has changed")]);
+    }
+}
+
+#[test]
+fn last_is_not_an_earlier_job_if_the_log_has_lost_the_latest() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "dcrun $SWEEP; log=$(find ${XDG_STATE_HOME:-$HOME} -path '*/dc/jobs'); mv $log log; ln -s /dev/full $log
+        dcrun -n 1 true; mv log $log",
+    );
+    desk.run("dcrun --rerun", 125).assert_stderr(&["your last job is unknown"]);
+}
+
+#[test]
+fn a_forgotten_job_leaves_no_files() {
+    let desk = Desk::on_cluster();
+    let nodes = desk.cluster.as_ref().unwrap().path("").display().to_string();
+    let results = format!("find {nodes} -name '*.result'");
+    desk.run("dcrun --detach -i none -n 1 --keep sh -c 'echo | dcspool result; until [ -e go ]; do sleep 0.05; done'", 0);
+    desk.run("dcctl forget -j 1", 125).assert_stderr(&["has not ended"]);
+    assert_ne!(desk.output(&format!("touch go; dcctl wait 1 >/dev/null; {results}")), "");
+    assert_eq!(desk.output("dcctl forget -j 1"), "forgotten: 1");
+    dc_integration::until("the removal", || {
+        desk.output(&format!("{results} || true")).is_empty().then_some(())
+    });
+}
