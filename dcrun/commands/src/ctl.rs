@@ -88,7 +88,7 @@ enum DcctlSubcommand {
     },
     #[command(flatten)]
     Order(OrderSubcommand),
-    /// Take nodes that are gone for good out of all lists
+    /// Take nodes that are gone for good out of all lists, or ended jobs with their files
     Forget(ForgetArgs),
     /// Explain why a job waits, or a node's state
     Explain {
@@ -192,7 +192,7 @@ pub(crate) fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8,
             set_nodes_drained(&cli.sched, printer, &nodes, false, String::new(), false)
         }
         DcctlSubcommand::Order(order) => order.run(&cli.sched, printer),
-        DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
+        DcctlSubcommand::Forget(given) => forget::forget(&cli.sched, printer, &given),
         DcctlSubcommand::Explain { what } => explain_jobs_or_nodes(&cli.sched, printer, what),
         DcctlSubcommand::Stacks { job } => exec_session::stacks(&cli.sched, printer, job),
         DcctlSubcommand::Wait { jobs } => super::wait::wait_for_jobs(&cli.sched, printer, &jobs),

@@ -49,6 +49,7 @@ pub const FROM_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x59, "cron", cron::CRON_TABLE_BYTES_MAX + 16),
     (0x5a, "define", 8 << 20),
     (0x5b, "cancel tasks", 8 << 20),
+    (0x5c, "forget jobs", 1 << 20),
     (0x5d, "horizon", 64),
     (0x5e, "in job", 64),
     (0x5f, "results refused", 8 << 20),
@@ -281,6 +282,11 @@ pub enum FromClient {
     ForgetNodes {
         request: u64,
         nodes: Vec<String>,
+    },
+    /// Forgets jobs that have ended, and removes their files from the nodes.
+    ForgetJobs {
+        request: u64,
+        jobs: Vec<u64>,
     },
     /// Asks why a job waits, or why a node has its state.
     Explain {

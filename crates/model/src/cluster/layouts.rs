@@ -160,6 +160,7 @@ layouts! { WireFormat;
         0x4b => AckRecords { job, seq },
         0x4c => ResultsLost { job, subtasks },
         0x4d => ForgetNodes { request, nodes: NodeNames },
+        0x5c => ForgetJobs { request, jobs },
         0x4e => Cancel { request, jobs, states: BoundedList<StateText> },
         0x4f => ListAllocationNodes { request, allocation },
         ENROL_KIND => Enrol(enrol),

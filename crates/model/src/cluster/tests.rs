@@ -199,6 +199,7 @@ fn sample_from_client_messages() -> Vec<FromClient> {
         FromClient::AckRecords { job: JOB, seq: 2 },
         FromClient::TimeHorizon { job: JOB, left_ns: 5 },
         FromClient::ResultsLost { job: JOB, subtasks: vec![SubtaskId(3)] },
+        FromClient::ForgetJobs { request: 1, jobs: vec![7] },
         FromClient::ForgetNodes { request: 1, nodes: vec!["n1".into()] },
         FromClient::Cancel { request: 1, jobs: vec![2, 3], states: vec!["waiting".into()] },
         FromClient::Enrol(Box::new(EnrolRequest {

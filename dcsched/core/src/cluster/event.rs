@@ -260,6 +260,10 @@ pub enum ClusterEvent {
     ForgetNode {
         node: NodeId,
     },
+    /// Forget an ended job and its steps before their time, and remove their files, even those of `--keep`.
+    ForgetJob {
+        job: JobId,
+    },
 }
 
 /// What the cluster's state machine asks the daemon to do, in this order.

@@ -40,6 +40,7 @@ fn request_id(message: &FromClient) -> u64 {
         | FromClient::Operate { request, .. }
         | FromClient::Define { request, .. }
         | FromClient::ForgetNodes { request, .. }
+        | FromClient::ForgetJobs { request, .. }
         | FromClient::Explain { request, .. }
         | FromClient::Reload { request }
         | FromClient::Failover { request, .. }
@@ -229,6 +230,7 @@ impl Daemon {
                 self.connections.name_of_node_key(connection),
                 &nodes,
             )?,
+            FromClient::ForgetJobs { jobs, .. } => operator::on_forget_jobs(&self.core, caller, &jobs)?,
             FromClient::Operate { order, .. } => {
                 let check = OrderCheck {
                     links: &self.links,

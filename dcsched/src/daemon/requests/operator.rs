@@ -119,6 +119,23 @@ pub fn on_forget_nodes(
     Ok(Reply::AfterEvents(events, caller.text(format!("forgotten: {}", format_node_names(names)))))
 }
 
+pub fn on_forget_jobs(core: &Cluster, caller: Caller, jobs: &[u64]) -> Result<Reply, String> {
+    let mut events = Vec::new();
+    for &job in jobs {
+        if caller
+            .authorized_job(core, dc_model::cluster::JobRef::Id(job), Permission::Change)?
+            .status()
+            .is_none()
+        {
+            return Err(format!("job {job} has not ended: cancel it first; nothing was changed"));
+        }
+        events.push(ClusterEvent::ForgetJob { job: dc_model::JobId(job) });
+    }
+    info!(?jobs, uid = caller.principal.uid(), "forget");
+    let numbers = Vec::from_iter(jobs.iter().map(u64::to_string));
+    Ok(Reply::AfterEvents(events, caller.text(format!("forgotten: {}", numbers.join(" ")))))
+}
+
 fn forget_refusal_reason(core: &Cluster, node: NodeId) -> Option<String> {
     let view = core.nodes().get(node).filter(|view| view.state != NodeState::Lost)?;
     if view.is_connected() {

@@ -278,3 +278,16 @@ fn a_script_is_requeued_if_its_step_finds_a_bad_disk() {
     job.finish().assert_status(0);
     assert_eq!(read(&cluster, "step"), other);
 }
+
+#[test]
+fn a_script_whose_sweep_has_no_other_node_runs_elsewhere() {
+    let Some(cluster) = start("a sweep in a script", 1, "") else { return };
+    let row = "hostname >>ran; until [ -e go ]; do sleep 0.05; done; echo $DC_SUBTASK";
+    let script = format!("dcrun -n 2 --merge concat:all sh -c '{row}'");
+    let running = cluster.command(0, "dcbatch").args("-W --wrap").arg(script).start();
+    wait_for_lines(&cluster, "ran", 1);
+    DiskFault::Full.begin(&cluster, if read(&cluster, "ran") == "n2\n" { 1 } else { 2 });
+    write(&cluster, "go", "");
+    running.finish().assert_status(0);
+    assert_eq!(read(&cluster, "all"), numbers(2));
+}

@@ -249,6 +249,19 @@ pub(crate) fn expire_ended_jobs(
     }
 }
 
+/// Removes the files of an ended job and of the jobs in it, and makes them too old to be kept.
+pub(crate) fn expire_early(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let jobs = tables.durable.jobs.iter();
+    let own = jobs.filter(|(other, entry)| *other == id || entry.resource_request.allocation == Some(id));
+    for (id, uuid) in Vec::from_iter(own.map(|(id, entry)| (id, entry.uuid))) {
+        if tables.jobs.ended().get(id).is_some() {
+            let nodes = tables.jobs().nodes_with_files(id).into_iter();
+            out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: uuid, remove: true }));
+            tables.jobs.ended_mut().update(id, |job| job.since = 0);
+        }
+    }
+}
+
 fn forget_job_and_files(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     resume::remove_kept_files(tables.jobs(), id, out);
     forget_job(tables, id, out);

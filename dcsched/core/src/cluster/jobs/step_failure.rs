@@ -354,13 +354,16 @@ pub(crate) fn maybe_restart_script(
 
 /// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
 /// whether the script is being stopped because of the loss.
-pub(super) fn interrupt_script(
+pub(crate) fn interrupt_script(
     tables: &mut Tables,
     step: JobId,
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) -> bool {
-    let Some((RunId { job: id, task }, ..)) = tables.jobs().step_request_of(step) else { return false };
+    let Some(request) = tables.durable.jobs.get(&step).map(|entry| &entry.resource_request) else {
+        return false;
+    };
+    let (Some(id), task) = (request.allocation, request.parent_task()) else { return false };
     if tables.jobs().is_being_stopped(id) && tables.jobs().does_step_loss_requeue_script(step) {
         // The script may have ended before the signal of its stop, but without this step's work.
         let subtask = tables.jobs().script_of(step, task).and_then(|(_, subtask)| subtask);

@@ -3,6 +3,7 @@
 
 use super::attempt_end::AttemptEnd;
 use crate::cluster::allocations::allocation;
+use crate::cluster::jobs::step_failure;
 use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables};
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId};
@@ -77,7 +78,7 @@ pub(super) fn excuse_attempt(tables: &mut Tables, end: &AttemptEnd) -> bool {
 }
 
 /// Call when a job has lost the use of a node by its refusal or its spool. A job in a script gets another node for one
-/// that is drained.
+/// that is drained. If that is the script's own and the job has no other, the script runs again elsewhere.
 pub(super) fn on_node_unusable(
     tables: &mut Tables,
     id: JobId,
@@ -88,9 +89,26 @@ pub(super) fn on_node_unusable(
         && !tables.nodes().is_node_in_service(node)
     {
         allocation::request_replacement_node(tables, script, node, out);
+        if must_script_move(tables, script, id, node) {
+            step_failure::interrupt_script(tables, id, node, out);
+        }
     }
     tables.pass.request_pass();
     stop_if_out_of_spools(tables, id)
+}
+
+fn must_script_move(tables: &Tables, script: JobId, id: JobId, node: NodeId) -> bool {
+    let jobs = tables.jobs();
+    let Some((inner, outer)) = jobs.get(id).zip(jobs.get(script)) else { return false };
+    let placement = jobs.placement_of(script, inner.resource_request().parent_task());
+    let has_filled = tables.jobs.live(id).is_some_and(|live| live.faults().spool_failures.has_filled_spool);
+    inner.kind() != JobKind::Step
+        && outer.kind().is_batch()
+        && !outer.resource_request().no_requeue
+        && !has_filled
+        && placement.is_some_and(|placement| placement.node == node.0)
+        && !can_go_on(tables, id, |_| true)
+        && tables.nodes.all_live().keys().any(|other| tables.nodes().is_node_in_service(*other))
 }
 
 /// Stops a job that has filled a spool, has work that waits, and has no node left. It would wait for ever.

@@ -98,7 +98,7 @@ impl Status<'_> {
             let name = self.tables.nodes().node_name(*node);
             let why = self.audience.private_reason(why);
             text += &format!(
-                "{name} could not run it, and is not asked again before its dcd is started again: {why}\n"
+                "{name} could not run it, and is not asked again before it is resumed or its dcd restarts: {why}\n"
             );
         }
         text.extend(outdated_nodes_text(self.tables, live));
