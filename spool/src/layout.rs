@@ -100,6 +100,17 @@ pub fn result(subtask: SubtaskId, attempt: Attempt) -> String {
     format!("{:08}-a{:06}.result", subtask.0, attempt.0)
 }
 
+/// The name of the empty file which says that an attempt of a subtask has printed a part of a result, and has not succeeded.
+#[must_use]
+pub fn printed_mark(subtask: SubtaskId) -> String {
+    format!("{:08}.printed", subtask.0)
+}
+
+#[must_use]
+pub fn is_printed_mark(name: &OsStr) -> bool {
+    name.to_str().and_then(|text| parse_subtask_dir(text.strip_suffix(".printed")?.as_ref())).is_some()
+}
+
 /// Parses the subtask and attempt from a result's file name.
 #[must_use]
 pub fn parse_result_file_name(name: &OsStr) -> Option<(SubtaskId, Attempt)> {

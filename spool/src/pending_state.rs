@@ -11,6 +11,8 @@ use thiserror::Error;
 
 /// The job's variable with the directory of `--save-state`.
 pub const SAVE_STATE_VARIABLE: &str = "DC_SAVE_STATE";
+/// The job's variable with the directory of `--start-from`.
+pub const START_FROM_VARIABLE: &str = "DC_START_FROM";
 /// The job's variable that is 1 if its merge commits the state. Otherwise the last rank's starter does.
 pub const AWAITS_MERGE_VARIABLE: &str = "DC_STATE_AWAITS_MERGE";
 /// The job's variable with the random UUID that names the files of its state. Other users can see the job's own.

@@ -63,6 +63,7 @@ fn sample_to_starter_messages() -> Vec<ToStarter> {
         args: vec![b"--fast".to_vec()],
         resume_before: Some(Restart { attempt: Attempt(1), step: 10 }),
         predecessor: Some((SubtaskId(3), Attempt(1))),
+        follows_unused_grants: false,
         resources: LaunchResources {
             allowed_cpus: CpuSet::from_iter([2]),
             mem_bytes: 1 << 33,

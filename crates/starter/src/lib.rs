@@ -41,8 +41,7 @@ pub use silence::orders::is_silence_notice;
 /// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
 pub fn is_urgent_notice(notice: &str) -> bool {
-    notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE
-        || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
+    notice.starts_with(gang::SPAWN_FAILED_NOTICE)
         || notice.ends_with(attempt::leftovers::KILLED_PROCESSES_NOTICE)
         || notice.starts_with(dc_host::limits::OTHER_GROUP_NOTICE)
         || restart_files::is_urgent_notice(notice)

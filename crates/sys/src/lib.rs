@@ -3,6 +3,7 @@
 
 pub mod library;
 pub mod mailbox;
+pub mod oom;
 pub mod pauses;
 
 #[cfg(any(test, feature = "fakes"))]

@@ -167,6 +167,7 @@ impl StarterStressTest {
             attempt: Attempt(attempt),
             rank: Rank(subtask),
             predecessor: after.map(|(subtask, attempt)| (SubtaskId(subtask), Attempt(attempt))),
+            follows_unused_grants: false,
             ..shell_launch(subtask, &script)
         };
         launch.args = args.unwrap_or(launch.args);

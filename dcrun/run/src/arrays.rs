@@ -6,8 +6,8 @@ use dc_model::node::tmpdir::env_value;
 use dc_spool::checkpoint::SAVED_SETS_VARIABLE;
 use dc_spool::layout;
 use dc_spool::pending_state::{
-    AWAITS_MERGE_VARIABLE, SAVE_STATE_VARIABLE, STATE_ID_VARIABLE, SaveStateError, commit_state_of_job,
-    state_id,
+    AWAITS_MERGE_VARIABLE, SAVE_STATE_VARIABLE, START_FROM_VARIABLE, STATE_ID_VARIABLE, SaveStateError,
+    commit_state_of_job, state_id,
 };
 use dc_sys::files::{FileError, escaped, shared};
 use std::ffi::OsStr;
@@ -15,7 +15,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-const START_VARIABLE: &str = "DC_START_FROM";
 const TILES_VARIABLE: &str = "DC_HAS_TILES";
 const DIRECTORY_VARIABLE: &str = "DC_ARRAYS_DIR";
 
@@ -60,7 +59,7 @@ pub(crate) fn set_variable(record: &mut JobRecord, name: &str, value: impl AsRef
 /// Whether an entry of the environment is one that this module has set, which every later run keeps.
 pub(crate) fn is_own_variable(entry: &[u8]) -> bool {
     let names = [
-        START_VARIABLE,
+        START_FROM_VARIABLE,
         SAVE_STATE_VARIABLE,
         STATE_ID_VARIABLE,
         AWAITS_MERGE_VARIABLE,
@@ -74,7 +73,7 @@ pub(crate) fn is_own_variable(entry: &[u8]) -> bool {
 impl ChainOptions {
     pub(crate) fn of_job(record: &JobRecord) -> Self {
         let [save_state, start_from] =
-            [SAVE_STATE_VARIABLE, START_VARIABLE].map(|name| path_in(record, name).map(Path::to_owned));
+            [SAVE_STATE_VARIABLE, START_FROM_VARIABLE].map(|name| path_in(record, name).map(Path::to_owned));
         Self { save_state, start_from }
     }
 
@@ -95,7 +94,7 @@ impl ChainOptions {
             }
             shared::follow_trusted(&start)?;
             shared::follow_trusted(&start.join(layout::STATE_FILE))?;
-            set_variable(record, START_VARIABLE, start);
+            set_variable(record, START_FROM_VARIABLE, start);
         }
         let Some(directory) = &self.save_state else { return Ok(()) };
         let path = cwd.join(directory);

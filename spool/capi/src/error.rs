@@ -45,6 +45,7 @@ impl From<KernelError> for CApiError {
                 CApiErrorCode::Environment
             }
             KernelError::File(_)
+            | KernelError::OutOfMemory
             | KernelError::Checkpoint(CheckpointError::File(_))
             | KernelError::Result(ResultWriteError::File(_)) => CApiErrorCode::Io,
             KernelError::Checkpoint(CheckpointError::Record(error)) => record(error),

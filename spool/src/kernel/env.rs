@@ -58,6 +58,7 @@ pub struct KernelEnv {
     pub restart_from: Option<PathBuf>,
     pub restart_from_older: Option<PathBuf>,
     pub progress_file: Option<PathBuf>,
+    pub oom_kills_file: Option<PathBuf>,
     /// The interval between checkpoints that the user chose.
     pub checkpoint_interval: Option<Duration>,
     /// The percentage of the time that checkpoints may take.
@@ -135,6 +136,7 @@ impl KernelEnv {
             restart_from: path("DC_RESTART_FROM"),
             restart_from_older: path("DC_RESTART_FROM_OLDER"),
             progress_file: path("DC_PROGRESS"),
+            oom_kills_file: path(dc_sys::oom::OOM_KILLS_VARIABLE),
             has_tiles: get("DC_HAS_TILES").is_some(),
             rebalances: get("DC_REBALANCE").is_some(),
             start_from: path("DC_START_FROM"),

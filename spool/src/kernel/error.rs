@@ -51,6 +51,8 @@ pub enum KernelError {
     /// The domain's mask file cannot be read or does not fit the job.
     #[error("the domain {} {why}", escaped(.path))]
     Domain { path: PathBuf, why: KernelDomainError },
+    #[error("no checkpoint is written, since a process of this rank was killed at its memory limit")]
+    OutOfMemory,
     #[error("there is no domain: DC_DOMAIN is not set")]
     NoDomain,
     /// The buffer for the mask has another length than the block.

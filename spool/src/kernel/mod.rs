@@ -153,6 +153,10 @@ impl Kernel {
     ) -> Result<T, KernelError> {
         // A failed write also answers a checkpoint request.
         self.slot.iter().for_each(ProgressSlot::clear_checkpoint_request);
+        // A shell goes on after such a kill, and a retry with more memory would keep what it has made of that.
+        if self.env.oom_kills_file.as_deref().and_then(dc_sys::oom::read_oom_kill_count) > Some(0) {
+            return Err(KernelError::OutOfMemory);
+        }
         let subtask = self.env.subtask;
         let write_start = self.started_at.elapsed();
         let written = self.store().and_then(|store| {

@@ -62,6 +62,16 @@ impl ResultStore {
         }
     }
 
+    /// Notes that an attempt whose output was to be the result has printed something, and has not succeeded.
+    pub fn note_printed(&self, subtask: SubtaskId) -> Result<(), FileError> {
+        self.dir.new_file(layout::FILE_MODE)?.commit_unsynced(layout::printed_mark(subtask))
+    }
+
+    #[must_use]
+    pub fn has_printed(&self, subtask: SubtaskId) -> bool {
+        !matches!(self.dir.read(layout::printed_mark(subtask), 0), Err(error) if error.is_not_found())
+    }
+
     /// Lists the results by their file names, in ascending order, without opening any.
     pub fn list(&self) -> Result<Vec<(SubtaskId, Attempt)>, FileError> {
         let entries = self.dir.list()?;

@@ -70,7 +70,7 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
             Some(layout::CHECKPOINT_DIR) if is_dir => remove_checkpoints(dir, &entry, &mut left)?,
             Some(layout::RESULT_DIR) if is_dir => {
                 remove_own_files(dir, &entry, &mut left, |name| {
-                    layout::parse_result_file_name(name).is_some()
+                    layout::parse_result_file_name(name).is_some() || layout::is_printed_mark(name)
                 })?;
             }
             Some(layout::BCAST_DIR | layout::MAP_DIR | layout::ARRAY_DIR) if is_dir => {

@@ -134,6 +134,7 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
 
 fn put_placement(writer: &mut ByteWriter, placement: &RankPlacement) {
     let RankPlacement {
+        follows_unused_grants: _,
         node_share,
         node,
         cores,

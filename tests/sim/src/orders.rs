@@ -90,6 +90,7 @@ impl ClusterSimulation {
             args: Vec::new(),
             resume_before: None,
             predecessor: None,
+            follows_unused_grants: false,
         }
     }
 

@@ -72,6 +72,7 @@ pub fn shell_launch(subtask: u32, script: &str) -> AttemptLaunch {
         args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
         resume_before: None,
         predecessor: None,
+        follows_unused_grants: false,
         resources: Default::default(),
     }
 }

@@ -7,6 +7,7 @@ use super::script::{ScriptCgroup, subgroups};
 use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER, PIDS_CONTROLLER};
 use dc_exec::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 use dc_model::{CpuSet, JobUuid};
+use dc_sys::oom::read_oom_kill_count;
 use std::collections::VecDeque;
 use std::ffi::CString;
 use std::os::fd::AsFd;
@@ -267,10 +268,12 @@ impl RankCgroup {
     /// Whether the kernel has killed one of the group's processes for lack of memory.
     #[must_use]
     pub fn was_oom_killed(&self) -> bool {
-        self.memory_files
-            .as_ref()
-            .and_then(|[kills, _]| read_oom_kill_count(kills))
-            .is_some_and(|count| count > 0)
+        self.oom_kills_file().and_then(read_oom_kill_count).is_some_and(|count| count > 0)
+    }
+
+    #[must_use]
+    pub fn oom_kills_file(&self) -> Option<&Path> {
+        self.memory_files.as_ref().map(|[kills, _]| kills.as_path())
     }
 
     /// The file with the group's memory by kind, if the group has the memory controller.
@@ -301,13 +304,6 @@ impl Drop for RankCgroup {
         self.dirs.iter().for_each(|dir| drop(fs::remove_dir(dir)));
         self.dirs_in_script.iter().flat_map(|dir| dir.parent()).for_each(|dir| drop(fs::remove_dir(dir)));
     }
-}
-
-/// Reads the number of OOM kills from the line `oom_kill N` of a cgroup's memory file.
-#[must_use]
-pub fn read_oom_kill_count(path: &Path) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
-    text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
 /// Returns the name prefix of a starter's rank control groups. Two nodes on one host differ by the inode of the job's

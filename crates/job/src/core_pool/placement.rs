@@ -22,6 +22,8 @@ pub struct RankPlacement {
     pub devices: Vec<GresDevice>,
     /// The attempt's time limit in seconds, if dc has raised it above the user's.
     pub time_s: u32,
+    /// Whether the subtask's earlier attempts were granted, but never launched.
+    pub follows_unused_grants: bool,
     /// How many threads the rank can run with a core each (a hardware thread each, if bound to those).
     pub threads: u32,
     /// The OS's number of the NUMA node to allocate memory from. Set if the node has several and the rank is bound
@@ -103,6 +105,7 @@ impl CorePool {
             allowed_cpus,
             devices: Vec::new(),
             time_s: 0,
+            follows_unused_grants: false,
             threads,
             numa,
             cells,

@@ -39,6 +39,7 @@ pub fn attempt_launch_order(
         args,
         resume_before,
         predecessor,
+        follows_unused_grants: placement.follows_unused_grants,
     })
 }
 

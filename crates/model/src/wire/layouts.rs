@@ -84,7 +84,7 @@ layouts! { WireFormat;
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }
     struct HostGpu { id, device_number }
-    struct AttemptLaunch { subtask, attempt, rank, cpus, cores, numa, resources, cells, block, args, resume_before, predecessor }
+    struct AttemptLaunch { subtask, attempt, rank, cpus, cores, numa, resources, cells, block, args, resume_before, predecessor, follows_unused_grants }
     struct LaunchResources { allowed_cpus, mem_bytes, time_limit_s, devices }
     struct GridBlock { x0, y0, x1, y1 }
     struct GangLaunch { family, launcher, timeout_ms, verbose, ranks, nodes }

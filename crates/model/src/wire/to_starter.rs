@@ -74,6 +74,8 @@ pub struct AttemptLaunch {
     pub resume_before: Option<Restart>,
     /// Wait for this attempt to end, then take over its slot and cores; an unknown attempt counts as ended.
     pub predecessor: Option<(SubtaskId, Attempt)>,
+    /// Whether the subtask's earlier attempts were never launched, as after a restart of the scheduler.
+    pub follows_unused_grants: bool,
 }
 
 impl AttemptLaunch {

@@ -11,7 +11,8 @@ use dc_model::node::tmpdir::env_value;
 use dc_model::wire::AttemptLaunch;
 use dc_model::{Attempt, LaunchStage, Outcome, Restart};
 use dc_spool::pending_state::{
-    AWAITS_MERGE_VARIABLE, PendingState, SAVE_STATE_VARIABLE, STATE_ID_VARIABLE, state_id,
+    AWAITS_MERGE_VARIABLE, PendingState, SAVE_STATE_VARIABLE, START_FROM_VARIABLE, STATE_ID_VARIABLE,
+    state_id,
 };
 use nix::errno::Errno;
 use std::ffi::OsStr;
@@ -69,6 +70,18 @@ pub fn collect(
         if progress.checkpoints > 0 {
             job.start_pruner();
         }
+    }
+    // The library checks its own use, but cannot notice a program that never calls it.
+    if report.outcome.is_success()
+        && !report.stopped
+        && is_of_gang
+        && env_value(&job.hello.env, START_FROM_VARIABLE).is_some()
+        && job.hello.options.container.is_none()
+        && job.progress(rank).is_none_or(|progress| progress.attempt != attempt)
+    {
+        control
+            .send_notice("--start-from: the state was not read: the kernel must call dc_start and dc_state");
+        report.outcome = Outcome::Exited(dc_model::exit::DC_ERROR);
     }
     if report.outcome.is_success()
         && !report.stopped

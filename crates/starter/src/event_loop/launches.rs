@@ -178,9 +178,11 @@ impl Starter {
 
     pub(super) fn set_up_stdio(&mut self, key: AttemptKey) -> Result<RankStdio, ProcessLaunchError> {
         let job = self.job.as_mut().ok_or(UNKNOWN_ATTEMPT_ERROR)?;
+        let entry = self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?;
         let request = StdioRequest {
             key,
-            launch: &self.table.get(key).ok_or(UNKNOWN_ATTEMPT_ERROR)?.launch,
+            launch: &entry.launch,
+            is_from_save: entry.restart_checkpoint.is_some() || job.restart_file_options().is_some(),
             is_first_run: self.scripts.is_first_run(job, &self.table, key),
             wants_terminal: job.hello.options.output_is_terminal
                 || !job.hello.options.output_is_data

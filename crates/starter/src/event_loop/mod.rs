@@ -312,7 +312,7 @@ impl Starter {
                     }
                 }
             }
-            StarterTimer::CheckMpiLibraries(key) => check_for_mpi_library(table, key, now, control, timers),
+            StarterTimer::CheckMpiLibraries(key) => check_for_mpi_library(table, key, now, timers),
             StarterTimer::CheckLeftovers(key) => self.check_leftovers(key, now),
             StarterTimer::CheckWrappers(key) => check_suspended_wrappers(table, key, now, timers),
             StarterTimer::LookForLife => {

@@ -73,6 +73,7 @@ mod tests {
             args: vec![b"a\tb\n".to_vec(), b"c\\".to_vec()],
             resume_before: None,
             predecessor: None,
+            follows_unused_grants: false,
             resources: Default::default(),
         };
         assert_eq!(subtask_line(&launch, None), b"3\t9\t0 1 2 3\t-\ta\\tb\\n\tc\\\\\n");

@@ -2,7 +2,8 @@
 //! its end, so a worker's death costs no attempt. The *node dispatcher* is the helper process of an exec session of
 //! dcrun: it owns the workers' pipes, and carries out the decisions of the `items` crate.
 //!
-//! Supervisors connect to the node dispatcher's abstract socket. They send u32 numbers: first their subtask, then for
+//! Supervisors connect to the node dispatcher's abstract socket. They send u32 numbers: first their subtask, and the
+//! length and the bytes of the path of their count of OOM kills; then for
 //! each worker its exit status, or [`WORKER_SIGNALLED_FLAG`] and its signal; [`RANK_STOPPED_REPORT`] when the starter
 //! stops the rank. The node dispatcher sends single bytes: [`START_WORKER_COMMAND`] with the worker's standard input
 //! and output, [`KILL_WORKER_COMMAND`], or [`RELEASE_RANK_COMMAND`]. [`ADD_SUPERVISOR_COMMAND`] starts a further supervisor

@@ -72,7 +72,7 @@ pub(crate) fn run_node_dispatcher(
         for mut slot in std::mem::take(&mut table.unidentified) {
             match [next(), next(), next()] {
                 [true, ..] => slot
-                    .read_report()
+                    .read_greeting()
                     .into_iter()
                     .zip([slot])
                     .for_each(|(id, slot)| table.register_slot(id, slot)),

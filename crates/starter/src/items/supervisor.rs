@@ -99,11 +99,14 @@ fn connect_to_node_dispatcher() -> Result<UnixStream, SupervisorFailure> {
     let variable = |name| std::env::var(name).map_err(supervisor_error);
     let address = dispatcher_address(variable("DC_JOB_UUID")?).map_err(supervisor_error)?;
     let subtask: u32 = variable("DC_SUBTASK")?.parse().map_err(supervisor_error)?;
+    let kills_file = std::env::var_os(dc_sys::oom::OOM_KILLS_VARIABLE).unwrap_or_default().into_vec();
+    let greeting =
+        [&subtask.to_le_bytes()[..], &(kills_file.len() as u32).to_le_bytes(), &kills_file].concat();
     let mut waited = Duration::ZERO;
     while waited < CONNECT_TIMEOUT {
         if let Some(mut dispatcher) =
             UnixStream::connect_addr(&address).ok().filter(|it| same_user_peer(it).is_some())
-            && dispatcher.write_all(&subtask.to_le_bytes()).is_ok()
+            && dispatcher.write_all(&greeting).is_ok()
         {
             return Ok(dispatcher);
         }

@@ -17,9 +17,12 @@ use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr, sendmsg, socketpair,
 };
 use nix::unistd::{Pid, pipe2, read, write};
+use std::ffi::OsString;
 use std::io::{IoSlice, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 
 /// How long a worker may sleep without answering before it is offered another item, in nanoseconds.
 const WORKER_SLEEP_NS_MAX: u64 = 10_000_000_000;
@@ -29,6 +32,8 @@ pub(super) struct WorkerSlot {
     supervisor: UnixStream,
     pid: Pid,
     pipes: Option<WorkerPipes>,
+    /// The count of the kills at the rank's memory limit, if it has one.
+    oom_kills_file: Option<PathBuf>,
     pub last_checked_ns: u64,
 }
 
@@ -46,11 +51,12 @@ struct WorkerPipes {
     offered_ns: Option<u64>,
     /// Whether the worker once took an item at once while it slept, so that sleeping does not mean that it is busy.
     always_sleeps: bool,
+    oom_kills_at_start: Option<u64>,
 }
 
 impl WorkerSlot {
     pub fn new(supervisor: UnixStream, pid: Pid) -> Self {
-        Self { supervisor, pid, pipes: None, last_checked_ns: 0 }
+        Self { supervisor, pid, pipes: None, oom_kills_file: None, last_checked_ns: 0 }
     }
 
     /// The poll requests for the supervisor's connection, the worker's output and its input, where needed.
@@ -66,11 +72,28 @@ impl WorkerSlot {
         ]
     }
 
-    /// Reads the next u32 that the supervisor has sent (its subtask, or a worker's exit), once its connection is
+    /// Reads the next u32 that the supervisor has sent (a worker's exit), once its connection is
     /// readable; `None` if the supervisor is gone.
     pub fn read_report(&mut self) -> Option<u32> {
         let mut number = [0; 4];
         self.supervisor.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
+    }
+
+    /// Reads what a supervisor sends first, and returns its subtask.
+    pub fn read_greeting(&mut self) -> Option<u32> {
+        let subtask = self.read_report()?;
+        let mut path = vec![0; self.read_report()?.min(nix::libc::PATH_MAX as u32) as usize];
+        self.supervisor.read_exact(&mut path).ok()?;
+        self.oom_kills_file = (!path.is_empty()).then(|| OsString::from_vec(path).into());
+        Some(subtask)
+    }
+
+    fn oom_kills(&self) -> Option<u64> {
+        dc_sys::oom::read_oom_kill_count(self.oom_kills_file.as_ref()?)
+    }
+
+    fn has_lost_process(&self) -> bool {
+        self.pipes.as_ref().is_some_and(|pipes| self.oom_kills() > pipes.oom_kills_at_start)
     }
 
     pub fn apply_command(&mut self, order: ItemWorkerOrder) -> nix::Result<()> {
@@ -90,7 +113,7 @@ impl WorkerSlot {
     pub fn add_supervisor(&self) -> nix::Result<Self> {
         let (own, theirs) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)?;
         self.send_command(ADD_SUPERVISOR_COMMAND, &[theirs.as_raw_fd()])?;
-        Ok(Self::new(own.into(), self.pid))
+        Ok(Self { oom_kills_file: self.oom_kills_file.clone(), ..Self::new(own.into(), self.pid) })
     }
 
     fn start_worker(&mut self) -> nix::Result<()> {
@@ -98,6 +121,7 @@ impl WorkerSlot {
             (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
         fcntl(&input, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        let oom_kills_at_start = self.oom_kills();
         self.send_command(START_WORKER_COMMAND, &[peer_end.as_raw_fd(), their_output.as_raw_fd()])?;
         self.pipes = Some(WorkerPipes {
             input: Some(input),
@@ -107,6 +131,7 @@ impl WorkerSlot {
             output: Some(output),
             offered_ns: None,
             always_sleeps: false,
+            oom_kills_at_start,
         });
         Ok(())
     }
@@ -133,13 +158,14 @@ impl WorkerSlot {
         input.take_if(|_| *should_close_input && unwritten.front().is_empty());
     }
 
-    /// Reads the worker's output once.
+    /// Reads the worker's output once. A worker whose rank has lost a process at its memory limit may go on with what that
+    /// has left undone, so it is killed instead.
     pub fn read<'a>(&mut self, scratch: &'a mut [u8]) -> Option<&'a [u8]> {
-        let output = &mut self.pipes.as_mut()?.output;
-        match read(output.as_ref()?, scratch) {
+        match read(self.pipes.as_ref()?.output.as_ref()?, scratch) {
+            Ok(1..) if self.has_lost_process() => drop(self.send_command(KILL_WORKER_COMMAND, &[])),
             Ok(count @ 1..) => return Some(&scratch[..count]),
             Err(Errno::EAGAIN | Errno::EINTR) => {}
-            _ => *output = None,
+            _ => self.pipes.as_mut()?.output = None,
         }
         None
     }
@@ -164,15 +190,18 @@ impl WorkerSlot {
     /// supervisor, `None` if that is gone too.
     pub fn close_ended_worker(&mut self, report: Option<u32>) -> Option<ItemWorkerExit> {
         let unread_bytes = self.unread_bytes() as u64;
+        let is_out_of_memory = self.has_lost_process();
         self.pipes.take()?;
         let (rank, is_signal, code) = match report {
             None => (WorkerRankOutcome::Killed, true, Signal::SIGKILL as u8),
             Some(RANK_STOPPED_REPORT) => (WorkerRankOutcome::Stopped, true, Signal::SIGTERM as u8),
+            Some(_) if is_out_of_memory => (WorkerRankOutcome::Alive, true, Signal::SIGKILL as u8),
             Some(report) => (WorkerRankOutcome::Alive, report >= WORKER_SIGNALLED_FLAG, report as u8),
         };
         let text = match Signal::try_from(i32::from(code)) {
             _ if rank == WorkerRankOutcome::Killed => "killed with its rank".to_owned(),
             _ if rank == WorkerRankOutcome::Stopped => "stopped with its rank".to_owned(),
+            _ if is_out_of_memory => "killed by SIGKILL: out of memory".to_owned(),
             _ if !is_signal => format!("exit status {code}"),
             Ok(signal) => format!("killed by {signal}"),
             Err(_) => format!("killed by signal {code}"),

@@ -1,6 +1,6 @@
 //! The program, arguments and variables of one rank, and the plan for its launch.
 
-use super::env::own_directory;
+use super::env::{own_directory, path_var};
 use super::gpu_env::ALLOWED_GPUS_VARIABLE;
 use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::job::{StarterJob, nul_byte_error};
@@ -8,6 +8,7 @@ use crate::stdio::setup::RankStdio;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_model::LaunchStage;
 use dc_model::args::SubtaskArgEntry;
+use dc_sys::oom::OOM_KILLS_VARIABLE;
 use nix::errno::Errno;
 use std::ffi::{CStr, CString};
 
@@ -37,6 +38,7 @@ impl RankCommand {
         let mut variables = job.env.launch_vars(launch, entry.local_rank, origin).map_err(nul_byte_error)?;
         let cgroup = table.get(holder).and_then(|holder| holder.cgroup.as_ref());
         variables.extend(job.env.gpus.vars(launch, cgroup));
+        variables.extend(cgroup.and_then(|group| path_var(OOM_KILLS_VARIABLE, group.oom_kills_file()?)));
         let mut args = Vec::with_capacity(launch.args.len());
         let mut program = None;
         for entry in &launch.args {

@@ -34,6 +34,7 @@ const PER_SUBTASK_VARS: &[&str] = &[
     "DC_SUBTASK_TIME",
     "DC_SPOOL",
     "DC_PROGRESS",
+    dc_sys::oom::OOM_KILLS_VARIABLE,
     "DC_WDIR",
     // For the starter alone.
     "DC_MPI_HINT",

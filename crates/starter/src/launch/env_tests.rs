@@ -36,6 +36,7 @@ fn launch(cpus: &str, cores: u32) -> AttemptLaunch {
         args: Vec::new(),
         resume_before: None,
         predecessor: None,
+        follows_unused_grants: false,
         resources: Default::default(),
     }
 }

@@ -2,7 +2,6 @@
 //! attempt is checked, at growing intervals, so that many short subtasks cost nothing.
 
 use crate::attempt::table::{AttemptKey, AttemptTable};
-use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
@@ -12,8 +11,6 @@ use dc_model::job::NodeMpiHint;
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-pub const UNEXPECTED_MPI_NOTICE: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as one \
-                          MPI job, --mpi=none says that they are meant to be alone";
 const FIRST_MPI_LIBRARY_CHECK_DELAY: Duration = Duration::from_millis(20);
 const MPI_LIBRARY_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const MPI_LIBRARIES: [&str; 4] = ["/libmpi.so", "/libmpich.so", "/libmpi_abi.so", "/libmpi_cray.so"];
@@ -38,7 +35,6 @@ pub fn check_for_mpi_library(
     table: &mut AttemptTable,
     key: AttemptKey,
     now: Instant,
-    control: &mut ControlSocket,
     timers: &mut StarterTimers,
 ) {
     let Some(entry) = table.get_mut(key) else { return };
@@ -56,9 +52,9 @@ pub fn check_for_mpi_library(
         MPI_LIBRARIES.iter().any(|library| maps.contains(library))
     };
     if pids.iter().any(has_mpi) {
-        // A row or a block is work of its own, and its program may load an MPI that it never uses.
-        if !entry.launch.args.is_empty() || entry.launch.block.is_some() {
-            return control.send_notice(UNEXPECTED_MPI_NOTICE);
+        // A row is a run of its own, whereas the blocks of a domain need each other.
+        if !entry.launch.args.is_empty() && entry.launch.block.is_none() {
+            return;
         }
         if let Outcome::NotLaunched { stage, errno } = Outcome::MPI_ALONE {
             entry.forced_failure = Some((stage, errno));

@@ -5,8 +5,8 @@
 use crate::attempt::table::AttemptEntry;
 use crate::job::StarterJob;
 use dc_host::cgroup::own::{CgroupVersion, own_cgroup_dir};
-use dc_host::cgroup::ranks::read_oom_kill_count;
 use dc_model::Outcome;
+use dc_sys::oom::read_oom_kill_count;
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
@@ -35,7 +35,7 @@ pub enum OomEvidence {
 /// Whether Linux has killed a process of an attempt that has ended with this outcome. A shell goes on after that, and may
 /// well exit with status 0.
 pub fn has_lost_process(entry: &AttemptEntry, outcome: Outcome, job: &StarterJob) -> bool {
-    // A rank of `--items` outlives its workers, and the death of one fails the item that it had.
+    // A rank of `--items` outlives its workers, and a kill in one fails the item that it had.
     if job.hello.options.has_items && outcome.is_success() {
         return false;
     }

@@ -39,11 +39,13 @@ impl OutputCopy {
         Ok(writer)
     }
 
-    /// Commits the output of an attempt that has succeeded, even if it is empty, unless the attempt has a result.
+    #[must_use]
+    pub fn results(&self) -> &ResultStore {
+        &self.results
+    }
+
+    /// Commits the output as the attempt's result, even if it is empty.
     pub fn commit(mut self) -> Result<(), ResultWriteError> {
-        if matches!(self.results.meta(self.subtask, self.attempt), Ok(None)) {
-            self.write_buffer()?.finish()?;
-        }
-        Ok(())
+        self.write_buffer()?.finish().map(drop)
     }
 }

@@ -5,11 +5,12 @@ use super::copy::OutputCopy;
 use super::files::{StreamFileError, write_all};
 use super::lines::LineSplitter;
 use super::long_lines::LongLines;
+use super::setup::StdioRequest;
 use super::shared_file::SharedOutputFile;
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use dc_host::process::syscalls::bytes_readable;
-use dc_model::wire::{AttemptLaunch, LINE_BYTES_MAX, OutputFrame};
+use dc_model::wire::{LINE_BYTES_MAX, OutputFrame};
 use dc_model::{Attempt, LaunchStage, Rank, SubtaskId};
 use dc_spool::result::{ResultStore, ResultWriteError, ResultWriter};
 use nix::errno::Errno;
@@ -70,6 +71,7 @@ struct DrainThread {
     lines: Option<LineSplitter>,
     long_lines: LongLines,
     copy: Option<OutputCopy>,
+    is_from_save: bool,
     /// Bytes still to read. Set once the timeout for processes that hold the pipe open has expired.
     remaining_bytes: Option<usize>,
     /// The pipe was closed while a process could still write to it.
@@ -104,13 +106,13 @@ impl OutputDrains {
     /// When no thread or descriptor is available.
     pub fn start(
         &mut self,
-        key: AttemptKey,
-        (launch, stderr): (&AttemptLaunch, bool),
+        (request, stderr): (StdioRequest<'_>, bool),
         pipe: OwnedFd,
         (target, copy): (DrainTarget, Option<OutputCopy>),
         unbuffered: bool,
         helper_events: HelperMailbox,
     ) -> nix::Result<()> {
+        let StdioRequest { key, launch, is_from_save, .. } = request;
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (sender, commits) = channel();
         let pipe = Arc::new(pipe);
@@ -131,6 +133,7 @@ impl OutputDrains {
             lines: if unbuffered { None } else { Some(LineSplitter::default()) },
             long_lines: LongLines::default(),
             copy,
+            is_from_save,
             remaining_bytes: None,
             is_truncated: false,
         };
@@ -277,30 +280,41 @@ impl DrainThread {
             self.write_to_file(&target, &self.frame(&rest))?;
         }
         // Nothing more is read, even if other processes still hold the pipe's other end.
-        let Self { pipe, commits, subtask, attempt, is_truncated, copy, .. } = self;
+        let Self { pipe, commits, subtask, attempt, is_truncated, copy, is_from_save, activity, .. } = self;
         drop(pipe);
-        match target {
-            DrainTarget::Result(..) if is_truncated && commits.recv().unwrap_or(false) => Err(result_error(
-                &format!(
-                    "subtask {subtask}: a process outside its rank still had its standard output open \
-                     (--result stdout)"
-                ),
-                Errno::EPIPE,
-            )),
-            DrainTarget::Result(writer, results) if commits.recv().unwrap_or(false) => {
-                commit_result(writer, &results, subtask, attempt)
+        let (writer, results) = match (target, &copy) {
+            (DrainTarget::Result(writer, results), _) => (Some(writer), results),
+            (_, Some(copy)) => (None, copy.results().clone()),
+            (_, None) => return Ok(()),
+        };
+        if !commits.recv().unwrap_or(false) {
+            if activity.chunks_written.load(Ordering::Relaxed) > 0 {
+                // This attempt has failed already, and a spool that takes no empty file takes no checkpoint either.
+                let _ = results.note_printed(subtask);
             }
-            DrainTarget::Result(..) => Ok(()),
-            DrainTarget::File(..) | DrainTarget::Descriptor(_) => {
-                drop(target);
-                match copy {
-                    Some(copy) if commits.recv().unwrap_or(false) => {
-                        copy.commit().map_err(|error| unwritten_result(subtask, &error))
-                    }
-                    _ => Ok(()),
-                }
-            }
+            return Ok(());
         }
+        let has_result = !matches!(results.meta(subtask, attempt), Ok(None));
+        let refuse = |why: &str, errno| Err(result_error(&format!("subtask {subtask} {why}"), errno));
+        let committed = match (writer, copy) {
+            (Some(_), _) if is_truncated => {
+                let why = "has a process outside its rank that still had its standard output open (--result stdout)";
+                return refuse(why, Errno::EPIPE);
+            }
+            (Some(_), _) if has_result => {
+                let why = "has committed a result, and --result stdout makes its output the result: leave one of them out";
+                return refuse(why, Errno::EEXIST);
+            }
+            _ if has_result => Ok(()),
+            _ if is_from_save && results.has_printed(subtask) => {
+                let why = "has gone on from a save, and its result would lack what it had printed before: print only at the \
+                           end, or use dcspool result";
+                return refuse(why, Errno::ENODATA);
+            }
+            (Some(writer), _) => writer.finish().map(drop),
+            (None, copy) => copy.map_or(Ok(()), OutputCopy::commit),
+        };
+        committed.map_err(|error| unwritten_result(subtask, &error))
     }
 
     /// Blocks until bytes are read; returns `None` at the end of the stream.
@@ -407,20 +421,4 @@ pub(super) fn unwritten_result(subtask: SubtaskId, error: &ResultWriteError) -> 
 
 pub(super) fn result_error(text: &str, errno: Errno) -> OutputStoreError {
     OutputStoreError { stage: LaunchStage::Result, errno: errno as i32, text: text.to_owned() }
-}
-
-fn commit_result(
-    writer: ResultWriter,
-    results: &ResultStore,
-    subtask: SubtaskId,
-    attempt: Attempt,
-) -> Result<(), OutputStoreError> {
-    if !matches!(results.meta(subtask, attempt), Ok(None)) {
-        let text = format!(
-            "subtask {subtask} has committed a result, and --result stdout makes its output the result: \
-             leave one of them out"
-        );
-        return Err(result_error(&text, Errno::EEXIST));
-    }
-    writer.finish().map(drop).map_err(|error| unwritten_result(subtask, &error))
 }

@@ -298,6 +298,7 @@ impl StreamFiles {
         let marks = old != TruncatePolicy::Truncate
             && self.mode.is_none()
             && !is_first_run
+            && !launch.follows_unused_grants
             && (!is_first_attempt || (is_new && is_node_private && !self.plan.is_first_open));
         let own = self.is_direct(pattern);
         let mark = if marks {

@@ -21,6 +21,7 @@ fn launch() -> AttemptLaunch {
         args: Vec::new(),
         resume_before: None,
         predecessor: None,
+        follows_unused_grants: false,
         resources: Default::default(),
     }
 }

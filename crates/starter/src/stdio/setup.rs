@@ -71,6 +71,8 @@ pub struct StdioRequest<'a> {
     pub launch: &'a AttemptLaunch,
     /// Whether this is the first run of a script.
     pub is_first_run: bool,
+    /// Whether the program may go on from a checkpoint or from its restart files.
+    pub is_from_save: bool,
     /// Whether standard output for dcrun goes through a terminal.
     pub wants_terminal: bool,
 }
@@ -84,7 +86,7 @@ pub(super) fn open_streams(
     drains: &mut OutputDrains,
     feeds: &mut StdinFeeds,
 ) -> Result<RankStdio, StdioSetupError> {
-    let StdioRequest { key, launch, is_first_run, wants_terminal } = request;
+    let StdioRequest { key, launch, is_first_run, wants_terminal, .. } = request;
     let stdin = if job.files.plan().stdin.is_relayed_to(launch.subtask) {
         Some(feeds.start(key, job.helper_events.clone())?)
     } else {
@@ -136,14 +138,7 @@ pub(super) fn open_streams(
         if matches!(target, DrainTarget::File(..)) {
             fcntl(&peer_end, FcntlArg::F_SETFL(dc_sys::files::JOB_LOG_MARK))?;
         }
-        drains.start(
-            key,
-            (launch, is_stderr),
-            pipe,
-            (target, copy),
-            unbuffered,
-            job.helper_events.clone(),
-        )?;
+        drains.start((request, is_stderr), pipe, (target, copy), unbuffered, job.helper_events.clone())?;
         Ok(peer_end)
     };
     let stdout = open_output(false)?;

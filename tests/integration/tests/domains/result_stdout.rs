@@ -60,8 +60,23 @@ fn stdout_of_failed_attempt_is_discarded() {
         .shell_kernel("echo x; exit 3")
         .run()
         .assert_status(3);
-    let left: Vec<_> = fs::read_dir(test_dir.path("job/result")).unwrap().collect();
-    assert!(left.is_empty(), "{left:?} {done}");
+    let left =
+        Vec::from_iter(fs::read_dir(test_dir.path("job/result")).unwrap().map(|it| it.unwrap().file_name()));
+    assert_eq!(left, ["00000000.printed"], "{done}");
+}
+
+#[test]
+fn output_from_before_a_save_is_not_lost_in_silence() {
+    for options in ["--result stdout --merge concat:out", "--merge table:out"] {
+        for (before, status) in [("echo a=1", 125), ("true", 0)] {
+            let test_dir = TestDir::new();
+            let script = format!(
+                "[ $DC_ATTEMPT != 1 ] || {{ {before}; echo | dcspool save --step 1; kill -9 $$; }}; echo b=2"
+            );
+            test_dir.dcrun(&format!("-n 1 {options}")).shell_kernel(&script).run().assert_status(status);
+            assert_eq!(test_dir.path("out").exists(), status == 0);
+        }
+    }
 }
 
 #[test]

@@ -112,3 +112,22 @@ fn a_kill_at_the_ranks_limit_fails_it_although_its_shell_succeeds() {
         assert_eq!(retried.stdout_text().lines().last(), Some("62914560"));
     }
 }
+
+#[test]
+fn what_follows_a_kill_at_the_limit_is_neither_saved_nor_answered() {
+    let Some(_permission) = group("saved") else { return };
+    let pipeline = "head -c 60M /dev/zero | tail -c 60M | wc -c";
+    let test_dir = TestDir::new();
+    let script = format!(
+        "dcspool restore >count; [ -s count ] || {pipeline} | tee count | dcspool save --step 1; cat count"
+    );
+    let saving =
+        test_dir.dcrun("-n 1 --mem 20M --retry-mem 8").env("DC_ENFORCE", "memory").shell_kernel(&script);
+    assert_eq!(saving.run().assert_status(0).stdout_text().lines().last(), Some("62914560"));
+
+    test_dir.write("items", "1\n");
+    let worker = format!("while read item; do {pipeline}; done");
+    let items =
+        test_dir.dcrun("-n 1 --mem 20M --items items").env("DC_ENFORCE", "memory").shell_kernel(&worker);
+    assert_eq!(items.run().assert_status(137).assert_stderr(&["out of memory"]).stdout_text(), "");
+}

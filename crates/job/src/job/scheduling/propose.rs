@@ -95,8 +95,12 @@ impl Job {
     ) {
         let attempt = self.durable.subtasks[subtask.index()].attempt;
         let before = self.restart_limit(subtask);
-        let placement =
-            RankPlacement { time_s: self.durable.sizes.raised_time_limit_s(subtask), ..placement };
+        let has_no_node = placement.node != 0 && self.durable.subtasks[subtask.index()].node == 0;
+        let placement = RankPlacement {
+            time_s: self.durable.sizes.raised_time_limit_s(subtask),
+            follows_unused_grants: has_no_node && attempt > Attempt(1) && self.spec.resume_state.is_none(),
+            ..placement
+        };
         if let Some(cutter) = self.cutter.as_mut().filter(|_| attempt == Attempt(1)) {
             cutter.on_launched(self.now, subtask, after.is_none());
         }

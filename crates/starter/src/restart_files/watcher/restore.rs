@@ -160,6 +160,13 @@ pub fn prepare_restart(
         let option = insisting_option(setup.is_script);
         return Ok(PreparedRestart::refused(format!("{NO_RESTART_NOTICE}: {why}, or give {option}")));
     }
+    let ranks = BTreeSet::from_iter(listing.iter().filter_map(|file| file.rank));
+    let lone_rank = (rules.ranks == 1 && ranks.len() == 1 && matches!(choice.point, RestartPoint::Own(_)))
+        .then_some("only one rank has written restart files");
+    if let Some(finding) = lone_rank.filter(|_| setup.is_script && !setup.options.may_begin_again) {
+        let remedy = "give --requeue if there is no other";
+        return Ok(PreparedRestart::refused(format!("{NO_RESTART_NOTICE}: {finding}; {remedy}")));
+    }
     let mut moves = MovedFiles::new(&setup.cwd);
     let done = match stored.as_ref().filter(|_| choice.point == RestartPoint::Stored) {
         Some(stored) => stored.put_back(setup, &listing, &choice, &mut moves),
@@ -185,12 +192,7 @@ pub fn prepare_restart(
         notices.push(format!("{SHARED_NOTICE}, so later files are not used"));
     }
     notices.extend(renamed);
-    let is_ranked = |file: &&MatchedFile| file.rank.is_some();
-    let ranks: BTreeSet<_> = listing.iter().filter(is_ranked).map(|file| file.rank).collect();
-    if rules.ranks == 1 && ranks.len() == 1 && matches!(choice.point, RestartPoint::Own(_)) {
-        notices
-            .push("only one rank has written restart files; any others start from the beginning".to_owned());
-    }
+    notices.extend(lone_rank.map(|finding| format!("{finding}; any others start from the beginning")));
     notices.extend(moves.notice());
     notices.extend(remarks);
     let generation = match choice.point {

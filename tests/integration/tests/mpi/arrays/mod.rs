@@ -194,6 +194,7 @@ fn a_state_that_does_not_fit_is_refused() {
         ("a.pbm --start-from first ./stencil 4 1 0 2 1 0", 1, "this kernel has u (u4, 2 levels)"),
         ("a.pbm --start-from first --save-state ./first/ ./stencil", 125, "would be replaced"),
         ("a.pbm --start-from none ./stencil", 125, "has no state"),
+        ("a.pbm --start-from first --mpi=native true", 125, "the state was not read"),
         ("a.pbm --save-state first true", 125, "a job without MPI"),
         ("a.pbm --save-state first --mpi=native true", 125, "has left no state"),
         ("a.pbm --halo 1 --periodic x ./stencil 4 1 0 1 1 0", 1, "differ from the kernel's"),

@@ -119,3 +119,17 @@ fn scripts_and_arrays_empty_files_that_another_cluster_has_numbered_alike() {
     desk.output("dcbatch -W -a 1-2 -o all.%A --wrap 'echo task'");
     assert_eq!(desk.output("cat dc-1.out all.2 | xargs"), "script task task");
 }
+
+#[test]
+fn a_restart_of_the_scheduler_adds_no_line_to_a_shared_file() {
+    let mut desk = Desk::on_cluster();
+    let row = "echo >>began; until [ -e go ]; do sleep 0.05; done; echo $DC_SUBTASK";
+    desk.output(&format!(
+        "dcrun --detach -i none -n 24 -o all sh -c '{row}'; until [ -e began ]; do sleep 0.05; done"
+    ));
+    let cluster = desk.cluster.as_mut().unwrap();
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    let expected = Vec::from_iter((0..24).map(|number| number.to_string())).join(" ");
+    assert_eq!(desk.output("touch go; dcctl wait 1 >/dev/null; sort -n all"), expected);
+}
