@@ -4,6 +4,8 @@ use super::caller::{Caller, Reply};
 use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::nodes::node_name;
+use dc_model::JobId;
+use dc_model::cluster::client::JobRef;
 use dc_model::cluster::NodeState;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, NodeId};
@@ -123,13 +125,13 @@ pub fn on_forget_jobs(core: &Cluster, caller: Caller, jobs: &[u64]) -> Result<Re
     let mut events = Vec::new();
     for &job in jobs {
         if caller
-            .authorized_job(core, dc_model::cluster::JobRef::Id(job), Permission::Change)?
+            .authorized_job(core, JobRef::Id(job), Permission::Change)?
             .status()
             .is_none()
         {
             return Err(format!("job {job} has not ended: cancel it first; nothing was changed"));
         }
-        events.push(ClusterEvent::ForgetJob { job: dc_model::JobId(job) });
+        events.push(ClusterEvent::ForgetJob { job: JobId(job) });
     }
     info!(?jobs, uid = caller.principal.uid(), "forget");
     let numbers = Vec::from_iter(jobs.iter().map(u64::to_string));
