@@ -36,6 +36,19 @@ use subtask_list::RankSubtaskList;
 /// The id of the only region in a shell kernel's checkpoint.
 pub const STREAM_REGION_ID: u32 = 0;
 
+fn has_lost_process(oom_kills_file: Option<&std::path::Path>) -> bool {
+    oom_kills_file.and_then(dc_sys::oom::read_oom_kill_count) > Some(0)
+}
+
+/// The end of a stream, which is an error after a kill at the rank's memory limit.
+struct OomCheck(Option<std::path::PathBuf>);
+
+impl Read for OomCheck {
+    fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+        if has_lost_process(self.0.as_deref()) { Err(nix::errno::Errno::ENOMEM.into()) } else { Ok(0) }
+    }
+}
+
 /// A kernel's handle to dc: its environment, its progress slot, and its part of the spool.
 #[derive(Debug)]
 pub struct Kernel {
@@ -141,6 +154,8 @@ impl Kernel {
         input: &mut dyn Read,
         named: &str,
     ) -> Result<u64, KernelError> {
+        // The writer of a pipe may be killed while this reads.
+        let input = &mut input.chain(OomCheck(self.env.oom_kills_file.clone()));
         self.write_timed_checkpoint(step, |store, subtask, at| {
             store.checkpoints.write_stream(subtask, at, STREAM_REGION_ID, input, named)
         })
@@ -154,7 +169,7 @@ impl Kernel {
         // A failed write also answers a checkpoint request.
         self.slot.iter().for_each(ProgressSlot::clear_checkpoint_request);
         // A shell goes on after such a kill, and a retry with more memory would keep what it has made of that.
-        if self.env.oom_kills_file.as_deref().and_then(dc_sys::oom::read_oom_kill_count) > Some(0) {
+        if has_lost_process(self.env.oom_kills_file.as_deref()) {
             return Err(KernelError::OutOfMemory);
         }
         let subtask = self.env.subtask;

@@ -334,7 +334,8 @@ impl<'a> SourceCheck<'a> {
         let changed_ns = changed_ns(&path);
         if let Some(state) = self.earlier.state_of(&noted_name(self.record, name)) {
             if matches!(state, FileState::Absent) {
-                return !self.end.was_killed && created_ns(&file) > self.end.time_ns;
+                // An empty file is the user's sign that the cause of a failure is gone.
+                return !self.end.was_killed && file.len() > 0 && created_ns(&file) > self.end.time_ns;
             }
             let is_only_read = is_stdin || self.is_mapper(name, &file);
             return (is_only_read || !self.run().contains(&changed_ns)) && state.differs_from(&path, &file);

@@ -5,8 +5,8 @@ use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::nodes::node_name;
 use dc_model::JobId;
-use dc_model::cluster::client::JobRef;
 use dc_model::cluster::NodeState;
+use dc_model::cluster::client::JobRef;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, NodeId};
 use tracing::info;
@@ -124,11 +124,7 @@ pub fn on_forget_nodes(
 pub fn on_forget_jobs(core: &Cluster, caller: Caller, jobs: &[u64]) -> Result<Reply, String> {
     let mut events = Vec::new();
     for &job in jobs {
-        if caller
-            .authorized_job(core, JobRef::Id(job), Permission::Change)?
-            .status()
-            .is_none()
-        {
+        if caller.authorized_job(core, JobRef::Id(job), Permission::Change)?.status().is_none() {
             return Err(format!("job {job} has not ended: cancel it first; nothing was changed"));
         }
         events.push(ClusterEvent::ForgetJob { job: JobId(job) });

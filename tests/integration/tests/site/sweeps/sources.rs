@@ -427,8 +427,8 @@ fn the_files_that_a_recipe_finds_are_inputs() {
     desk.output("chmod +x lmp; echo 1 | tee atoms >Cu.eam");
     desk.run(&format!("dcrun -o atoms {job}"), 125).assert_stderr(&["the job's input"]);
     for file in ["forces", "Cu.eam"] {
-        desk.run(&format!("dcrun {job}"), 1);
-        desk.run(&format!("echo >>{file}; dcrun --resume"), 125)
+        desk.run(&format!("rm -f ?.restart; dcrun --spool job-{file} {job}"), 1);
+        desk.run(&format!("echo >>{file}; dcrun --resume job-{file}"), 125)
             .assert_stderr(&[&format!("{file} has changed")]);
     }
 }
@@ -449,7 +449,7 @@ fn a_forgotten_job_leaves_no_files() {
     let nodes = desk.cluster.as_ref().unwrap().path("").display().to_string();
     let results = format!("find {nodes} -name '*.result'");
     desk.run("dcrun --detach -i none -n 1 --keep sh -c 'echo | dcspool result; until [ -e go ]; do sleep 0.05; done'", 0);
-    desk.run("dcctl forget -j 1", 125).assert_stderr(&["has not ended"]);
+    desk.run("dcctl forget -j 1", 1).assert_stderr(&["has not ended"]);
     assert_ne!(desk.output(&format!("touch go; dcctl wait 1 >/dev/null; {results}")), "");
     assert_eq!(desk.output("dcctl forget -j 1"), "forgotten: 1");
     dc_integration::until("the removal", || {
