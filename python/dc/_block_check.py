@@ -22,6 +22,8 @@ _SIDE_MAX = 16
 _WEAK_CHECKS_MAX = 2
 # A job of a few dear cells would take several times as long with those tries.
 _WEAK_CELL_SECONDS_MAX = 0.1
+# Halving a box of more cells than this leaves three on the axis that is cut, which a check within a block needs.
+_ROOMY_AREA_MIN = 25
 # The differences that count as rounding, relative to the largest value, by the bytes of a float.
 _ROUNDING = {2: 1e-2, 4: 1e-5, 8: 1e-10}
 # Rounding in large inputs explains a difference of at most this share of a small result, such as an anomaly.
@@ -38,17 +40,19 @@ def refuse_difference(directory: Path, task: BlockTask) -> None:
 
 
 class EdgeCheck:
-    def __init__(self, directory: Path, cells: Any) -> None:
+    def __init__(self, directory: Path, cells: Any, area_max: Optional[int]) -> None:
         self._verdict = directory / _VERDICT_FILE
         self._cells = cells
         self._weak_checks = 0
+        # No larger block may ever come, so corners are tried until one has values that vary.
+        self._relies_on_corners = area_max is not None and area_max < _ROOMY_AREA_MIN
 
     def maybe_check(self, call: Call, caller: BlockCaller) -> None:
         if self._verdict.exists():
             return
         box = self._box_within(call)
         is_conclusive = box is not None
-        if box is None and self._weak_checks < _WEAK_CHECKS_MAX:
+        if box is None and (self._relies_on_corners or self._weak_checks < _WEAK_CHECKS_MAX):
             box = self._box_across_corner(call)
         if box is None:
             return
@@ -56,6 +60,8 @@ class EdgeCheck:
             first = call._replace(returned=call.returned.copy(deep=True))
             second = caller.call(box)
             difference = self._compare(first, second)
+            if self._relies_on_corners and not is_conclusive:
+                is_conclusive = _uneven_cells(as_dataset(second.returned), tuple(call.own)).all()
             # Near the grid's edge the halos of both blocks may end at the same cell.
             for dim, length in zip(call.own, self._cells.shape):
                 is_conclusive &= not len(second.seen[dim]) == len(call.seen[dim]) < length
@@ -77,7 +83,7 @@ class EdgeCheck:
     def _box_across_corner(self, call: Call) -> Optional[Box]:
         """A corner of the block with its neighbours on all sides, if they are effective and cheap."""
         cell_seconds = call.seconds / math.prod(map(len, call.own.values()))
-        if cell_seconds > _WEAK_CELL_SECONDS_MAX:
+        if cell_seconds > _WEAK_CELL_SECONDS_MAX and not self._relies_on_corners:
             return None
         for corner in itertools.product(*((int(positions[0]), int(positions[-1])) for positions in call.own.values())):
             box = tuple(slice(max(0, at - 1), min(length, at + 2)) for at, length in zip(corner, self._cells.shape))

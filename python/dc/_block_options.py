@@ -11,7 +11,7 @@ from ._block_task import dcspool
 # The options of dcrun that are known to have their effect. dc-python(3) lists them too.
 _WITH_VALUE = """
     -n -np --ntasks -c --cores --cpus-per-task --bind --cpu-bind -m --distribution --mem --mem-per-cpu --gpus --gpus-per-task
-    --gres --max-area --save-cost -D --chdir -J --job-name -p --queue --partition -A --account -C --constraint --qos
+    --gres --save-cost -D --chdir -J --job-name -p --queue --partition -A --account -C --constraint --qos
     --reservation -L --licenses -N --nodes --ntasks-per-node --ppn --tasks-per-node -w --nodelist -x --exclude -d --dependency
     --bcast --sched --hostfile --machinefile --agent -o --output -e --error -i --input --restarts --max-restarts --restart-on
     --stall -t --time --time-min --subtask-time --retry-time --retry-mem --notify --signal --gather --container
@@ -21,7 +21,8 @@ _FLAGS = """
     --oversubscribe --compat-env --nice --exclusive --local -l --label -u --unbuffered --keep-going -K -K0 -K1
     --kill-on-bad-exit --requeue --keep --force --web --container-writable --container-remap-root --no-container-mount-home
 """.split()
-_OWN = ("--halo", "--periodic")
+# dcrun would refuse an area that its first blocks exceed, of which a dynamic split has only one for each worker.
+_OWN = ("--halo", "--periodic", "--max-area")
 _REMEDIES = {
     "--domain": "give mask=",
     "--merge": "give out=",
@@ -78,6 +79,12 @@ class BlockOptions:
     def workers(self) -> Optional[int]:
         counts = (self._values.get(name, "") for name in ("-n", "-np", "--ntasks"))
         return next((int(count) for count in counts if count.isdecimal()), None)
+
+    def area_max(self) -> Optional[int]:
+        text = self._values.get("--max-area")
+        if text is not None and not (text.isdecimal() and int(text)):
+            raise ValueError(f"--max-area must be a number of cells from 1 on, not {text!r}")
+        return None if text is None else int(text)
 
     def _either(self, name: str, argument: Any) -> Any:
         text = self._values.get(f"--{name}")

@@ -46,6 +46,8 @@ class BlockTask(NamedTuple):
     periodic: Tuple[str, ...]
     # Whether the user insists on values that depend on the block.
     is_forced: bool = False
+    # The most cells that a call may get, without its halo.
+    area_max: Optional[int] = None
     # The lengths of the input's chunks on them, if blocks follow those.
     chunk: Tuple[int, ...] = ()
     # It is given if the blocks are kept.

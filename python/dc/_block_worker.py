@@ -153,7 +153,7 @@ class _Worker:
         self._cells = grid if len(self._task.dims) == 2 else grid[0]
         self._windows = Windows(self._task, self._cells)
         self._caller = BlockCaller(self._task, self._windows)
-        self._check = EdgeCheck(directory, self._cells)
+        self._check = EdgeCheck(directory, self._cells, self._task.area_max)
         self._times = _CallTimes()
         self._input_cell_bytes: float = sum(field.nbytes for field in self._task.fields()) / self._cells.size
         self._result_cell_bytes: float = _FIRST_CELL_BYTES
@@ -196,9 +196,9 @@ class _Worker:
         return self._is_too_large(box, self._input_cell_bytes)
 
     def _needs_several_calls(self, box: Box) -> bool:
-        if self._is_too_large(box, self._result_cell_bytes):
-            return True
         cells = self._cells[box]
+        if cells.size > (self._task.area_max or cells.size) or self._is_too_large(box, self._result_cell_bytes):
+            return True
         return not self._windows.is_list() and self._times.is_worth_dividing(cells.size, cells.size - int(cells.sum()))
 
     def _write(self, field: Any, call: Call, file: BinaryIO) -> Piece:

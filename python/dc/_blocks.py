@@ -58,7 +58,7 @@ def map_blocks(
     dims, cells, series_mask = effective_cells(dataset, mask)
     widths = checked.halo_widths(halo, dataset, dims)
     periodic_dims = checked.periodic_dims(periodic, dataset, dims, widths)
-    task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims, widths, periodic_dims, checked.is_forced())
+    task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims, widths, periodic_dims, checked.is_forced(), checked.area_max())
     _check_files_are_in_place(dataset)
     output = None if out is None else OutputFile(Path(out), map(Path, [keep or ".", *_source_files(dataset, *task.args)]))
     place = _temporary_directory() if keep is None else _kept_directory(Path(os.path.abspath(keep)), task, cells)

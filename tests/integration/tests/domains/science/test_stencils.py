@@ -139,6 +139,14 @@ class SeededBlocks(Case):
         with mock.patch("dc._block_check._WEAK_CHECKS_MAX", 0), self.assertRaisesRegex(ValueError, "depend on the block"):
             dc.map_blocks(smooth, slope)
 
+    def test_a_small_area_does_not_hide_a_stencil(self) -> None:
+        data = field()
+        data = data.where((data.lat < 45) & (data.lon > 170), 0)
+        for area in (1, 4, 25):
+            with self.assertRaisesRegex(ValueError, "depend on the block"):
+                dc.map_blocks(smooth, data, options=f"--max-area {area}")
+        assert_allclose(dc.map_blocks(smooth, data, halo=1, options="--max-area 4"), smooth(data))
+
     def test_squeeze_sees_both_axes(self) -> None:
         data = field()[:1]
         functions: List[Any] = [xarray.DataArray.squeeze, lambda block: block.squeeze().transpose("lon", "lat"), lambda block: block.squeeze() + block[0]]
@@ -205,6 +213,7 @@ class SeededBlocks(Case):
             ({"options": ["--merge=grid:a.nc"]}, "give out="),
             ({"options": "--halo"}, "needs a value"),
             ({"options": "--halo 2", "halo": 1}, "contradicts"),
+            ({"options": "--max-area 0"}, "from 1 on"),
             ({"halo": -1}, "from 0 on"),
             ({"halo": {"depth": 1}}, "no axis"),
             ({"periodic": "lon"}, "without a halo"),
@@ -223,6 +232,13 @@ class Jobs(Case):
         field().to_netcdf("days.nc", unlimited_dims=["time"])
         with xarray.open_dataarray("days.nc") as data, dc.map_blocks(smooth, data, options="--halo 1", out="smooth.nc", workers=1) as result:
             assert_allclose(result, smooth(data), rtol=1e-12)
+
+    def test_no_block_exceeds_the_area(self) -> None:
+        def double(block: Any) -> Any:
+            assert block[0].size <= 10
+            return 2 * block
+
+        assert_identical(dc.map_blocks(double, field(), options="--max-area 10", workers=1), 2 * field())
 
     def test_accessors_arrive_and_blocks_know_their_place(self) -> None:
         __import__("rioxarray")
