@@ -9,7 +9,12 @@
 from __future__ import annotations
 
 import gc
+import sys
 from typing import TYPE_CHECKING
+
+from ._handles import Finder
+
+sys.meta_path.insert(0, Finder())
 
 # `import *` leaves map_blocks out, which needs xarray.
 __all__ = ["Actor", "Executor", "WorkerDied"]

@@ -7,9 +7,9 @@ import pickle
 import sys
 import types
 from contextlib import suppress
-from typing import Any, Callable, Dict, List, NoReturn, Optional
+from typing import Any, Callable, Dict, Iterator, List, NoReturn, Optional, Set
 
-from . import _caches, _unpack
+from . import _caches, _handles, _unpack
 from ._context import Setting
 from ._own_files import is_own_source
 
@@ -47,6 +47,7 @@ class WorkerSettings:
         self._arriving: _unpack.Definitions = {}
         # The attributes that cannot be set, each with the reason. The initializer may still set them.
         self._missing: Dict[str, str] = {}
+        self._initialized: Set[str] = set()
         self._is_ready = False
         # During an import: the modules that it has loaded so far.
         self._loading: Optional[List[types.ModuleType]] = None
@@ -56,8 +57,21 @@ class WorkerSettings:
     def follow(self, settings: Dict[str, Setting], is_ready: bool) -> None:
         """It `is_ready` after the initializer."""
         self._settings = settings
+        if is_ready and not self._is_ready:
+            self._initialized = {key for module in list(self._imported) if module in sys.modules for key in self._changed_here(module)}
         self._is_ready = is_ready
         self._apply_changes()
+
+    def _changed_here(self, module: str) -> Iterator[str]:
+        from ._own_modules import DEFINED, Attributes, checksum_of
+
+        for key, value in Attributes(sys.modules[module]).values.items():
+            # The inside of a handle changes by mere use.
+            if _handles.at_import(key) and key not in self._given:
+                if not _handles.are_imported(key, value):
+                    yield key
+            elif value is not DEFINED and checksum_of(value) != self._given.get(key, self._imported[module].get(key)):
+                yield key
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
@@ -128,14 +142,28 @@ class WorkerSettings:
             if key.replace(":", ".") not in sys.modules and not path.endswith(_caches.RESULTS):
                 self._bind(key, _ABSENT)
         elif setting is None or setting == Setting():
-            if key in self._replaced:
-                self._bind(key, self._replaced[key])
-                del self._replaced[key]
+            self._restore(key)
         elif setting.failure:
-            if setting.checksum is None or setting.checksum != _checksum(key, sees_handles=False):
-                self._missing[key] = setting.failure
+            self._keep_own(key, setting)
         elif setting.checksum is None or setting.checksum != self._imported[module].get(key) or key in self._replaced:
             self._take(key, setting)
+
+    def _restore(self, key: str) -> None:
+        if key in self._replaced:
+            self._bind(key, self._replaced[key])
+            del self._replaced[key]
+
+    def _keep_own(self, key: str, setting: Setting) -> None:
+        """The worker's value can stand for one that cannot be sent only if it is known to be as good."""
+        from ._own_modules import Handles, checksum_of
+
+        handles = Handles.NAMED if setting.has_imported_handles else Handles.KNOWN
+        if setting.checksum is not None and setting.checksum == checksum_of(self._replaced.get(key, _own(key)), handles):
+            self._restore(key)
+        elif setting.checksum is None and _handles.at_import(key):
+            self._missing[key] = f"{setting.failure}, and was replaced, or imported before dc"
+        else:
+            self._missing[key] = setting.failure
 
     def _take(self, key: str, setting: Setting) -> None:
         try:
@@ -156,8 +184,7 @@ class WorkerSettings:
             self._arriving.pop(key, None)
 
     def _withhold(self, key: str, reason: str) -> None:
-        is_set_here = _checksum(key) != self._given.get(key, self._imported[key.partition(":")[0]].get(key))
-        if not is_set_here and not self._is_set_on_first_use(key):
+        if key not in self._initialized and not self._is_set_on_first_use(key):
             # Of a cache or of defaults, the function is withheld.
             for part in (f".{_caches.RESULTS}", ".__defaults__", ".__kwdefaults__"):
                 key = key.partition(part)[0]
@@ -165,9 +192,12 @@ class WorkerSettings:
 
     def _is_set_on_first_use(self, key: str) -> bool:
         """Whether a task will set this flag or handle as the caller did: only its setters use it, and they use no setting."""
+        from ._own_modules import checksum_of
+
         setters = _setters(key)
         is_flag = _own(key) is False
-        if not setters or setters != _users(key) or not is_flag and _own(key) is not None:
+        was_none = key not in self._replaced and self._imported[key.partition(":")[0]].get(key) == checksum_of(None)
+        if not setters or setters != _users(key) or not (is_flag or was_none or _own(key) is None):
             return False
         settings = {other.partition(":")[2].rpartition(".")[2] for other in self._replaced}
         if is_flag:
@@ -180,6 +210,7 @@ class WorkerSettings:
             if name == _caches.RESULTS:
                 return _caches.fill(owner, value)
             self._replaced.setdefault(key, _own(key))
+            self._initialized.discard(key)
             _unpack.functions.clear()
             if value is _ABSENT:
                 delattr(owner, name)
@@ -200,11 +231,11 @@ def _own(key: str) -> Any:
     return vars(owner).get(name, _ABSENT) if isinstance(owner, (type, types.ModuleType)) else getattr(owner, name, _ABSENT)
 
 
-def _checksum(key: str, sees_handles: bool = True) -> Any:
+def _checksum(key: str) -> Any:
     from ._own_modules import checksum_of
 
     value = _own(key)
-    return None if value is _ABSENT else checksum_of(value, sees_handles)
+    return None if value is _ABSENT else checksum_of(value)
 
 
 def _users(key: str) -> List[types.CodeType]:

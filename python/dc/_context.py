@@ -14,7 +14,6 @@ from . import _filters
 class Setting(NamedTuple):
     """An attribute of one of the user's own modules."""
 
-    # If the value could not be pickled, this does not see the inside of its handles.
     checksum: Optional[Tuple[int, int, int]] = None
     # At most one of the next three is given; none, if the attribute is as the module defines it.
     # A pickle of `Definitions`.
@@ -23,6 +22,8 @@ class Setting(NamedTuple):
     failure: str = ""
     # The attribute of an installed module that has the value.
     origin: str = ""
+    # With a failure: whether the value's handles are those of the caller's import. The checksum then has only their names.
+    has_imported_handles: bool = False
 
 
 class Context(NamedTuple):

@@ -110,9 +110,20 @@ class Attributes:
 Checksum = Optional[Tuple[int, int, int]]
 
 
-def checksum_of(value: Any, sees_handles: bool = True) -> Checksum:
-    """It is the same in every process for equal values. Unless it `sees_handles`, only their types and names count."""
-    pickler = _CanonicalPickler(sees_handles)
+class Handles(enum.Enum):
+    """How a checksum takes the objects that cannot be pickled."""
+
+    # By all that can be seen of them.
+    VISIBLE = enum.auto()
+    # By their types and names alone.
+    NAMED = enum.auto()
+    # As VISIBLE, but there is no checksum unless that is known to be all that matters of them.
+    KNOWN = enum.auto()
+
+
+def checksum_of(value: Any, handles: Handles = Handles.VISIBLE) -> Checksum:
+    """It is the same in every process for equal values."""
+    pickler = _CanonicalPickler(handles)
     try:
         pickler.dump(value)
     except Exception:
@@ -120,11 +131,43 @@ def checksum_of(value: Any, sees_handles: bool = True) -> Checksum:
     return pickler.sums.length, pickler.sums.crc, pickler.sums.adler
 
 
+class _Probe(pickle.Pickler):
+    def reducer_override(self, obj: Any) -> Any:
+        """Pickling an array of numbers cannot fail, and may read all of a mapped file."""
+        is_array = issubclass(type(obj), getattr(sys.modules.get("numpy"), "ndarray", ()))
+        return (list, ()) if is_array and not obj.dtype.hasobject else NotImplemented
+
+
+def handles_in(value: Any) -> List[Any]:
+    """The objects in the value that cannot be pickled."""
+    # This is many times as quick for large data.
+    with suppress(Exception):
+        _Probe(types.SimpleNamespace(write=id), 5).dump(value)
+        return []
+    pickler = _CanonicalPickler(Handles.NAMED)
+    with suppress(Exception):
+        pickler.dump(value)
+    return pickler.found
+
+
 def _file_name(handle: Any) -> str:
     """Of an open file or a loaded library."""
     attribute = "name" if issubclass(type(handle), io.IOBase) else "_name" if type(handle).__module__ == "ctypes" else ""
     name = getattr(handle, attribute, "") if attribute else ""
     return name if isinstance(name, str) else ""
+
+
+def _description(handle: Any) -> Optional[List[Any]]:
+    """What makes a handle as good as another, for the kinds of which that is known."""
+    kind = type(handle)
+    if kind.__module__ in ("_thread", "weakref", "_weakrefset") or _file_name(handle):
+        return [kind.__name__, _file_name(handle), getattr(handle, "mode", "")]
+    sqlite = sys.modules.get("sqlite3")
+    if sqlite is None or kind is not sqlite.Connection:
+        return None
+    files = [row[1:] for row in sqlite.Cursor(handle).execute("PRAGMA database_list")]
+    contents = [] if files[0][1] else list(handle.iterdump())
+    return [files, contents, handle.in_transaction, handle.isolation_level, handle.row_factory, handle.text_factory]
 
 
 class _Sums:
@@ -140,9 +183,10 @@ class _Sums:
 
 
 class _CanonicalPickler(pickle.Pickler):
-    def __init__(self, sees_handles: bool) -> None:
+    def __init__(self, handles: Handles) -> None:
         self.sums = _Sums()
-        self._sees_handles = sees_handles
+        self.found: List[Any] = []
+        self._handles = handles
         super().__init__(self.sums, 5)
 
     def persistent_id(self, obj: Any) -> Any:
@@ -172,10 +216,15 @@ class _CanonicalPickler(pickle.Pickler):
             reduced = _generators.reduce(obj, True)
         elif issubclass(kind, getattr(sys.modules.get("numpy"), "ndarray", ())) and _views.is_mapped(obj, ("r", "r+", "w+")):
             reduced = _views.reduce_mapped(obj)
-        if reduced is NotImplemented and (self._sees_handles or not is_handle(obj)):
+        elif reduced is NotImplemented and self._handles is Handles.KNOWN and (description := _description(obj)):
+            reduced = list, (), description
+        if reduced is NotImplemented and (self._handles is not Handles.NAMED or not is_handle(obj)):
             with suppress(Exception):
                 reduced = copyreg.dispatch_table[kind](obj) if kind in copyreg.dispatch_table else obj.__reduce_ex__(5)
         if reduced is NotImplemented:
+            if self._handles is Handles.KNOWN:
+                raise pickle.PicklingError(f"a {kind.__name__} cannot be compared")
+            self.found.append(obj)
             # What stands beside a file or a lock still counts.
             reduced = f"{kind.__name__} {_file_name(obj)}"
         return (str, (reduced,)) if isinstance(reduced, str) else reduced

@@ -8,11 +8,11 @@ import types
 from contextlib import suppress
 from typing import Any, Dict, List, Optional, Tuple
 
-from . import _caches
+from . import _caches, _handles
 from ._context import Context, Setting
 from ._globals import Dependencies, Globals, PackedSetting
 from ._own_files import is_own_source
-from ._own_modules import DEFINED, Attributes, checksum_of
+from ._own_modules import DEFINED, Attributes, Handles, checksum_of
 from ._pack import Blob
 from ._watch import Watch, is_immutable_type, is_named
 
@@ -92,10 +92,13 @@ class ModuleSettings:
         packed, self._dependencies = self._graph.pack_settings(values)
         for key, new in packed.items():
             if key in self._packed and self._packed[key].version is new.version:
-                checksum = self._settings[key].checksum
+                settings[key] = self._settings[key]._replace(definitions=new.definitions)
+            elif new.failure:
+                is_imported = _handles.are_imported(key, values[key])
+                checksum = checksum_of(values[key], Handles.NAMED if is_imported else Handles.KNOWN)
+                settings[key] = Setting(checksum, failure=new.failure, has_imported_handles=is_imported)
             else:
-                checksum = checksum_of(values[key], sees_handles=not new.failure)
-            settings[key] = Setting(checksum, new.definitions, new.failure)
+                settings[key] = Setting(checksum_of(values[key]), new.definitions)
         settings.blobs = [blob for new in packed.values() for blob in new.blobs]
         self._packed = packed
         self._settings = settings

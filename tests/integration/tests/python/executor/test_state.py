@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import textwrap
 import unittest
+from unittest import mock
 
 import test_scripts
 
@@ -355,6 +356,55 @@ class State(test_scripts.ScriptCase):
             print(ask(), Executor(1).submit(ask).result())
         """
         self.prints(script, "7 7")
+
+    def test_a_replaced_handle_is_not_taken_for_that_of_the_import(self) -> None:
+        self.write_module("""
+            import queue, socket, sqlite3
+            class Store: calls = 0
+            base, link, numbers, store, jobs = sqlite3.connect("a"), socket.socket(), (it for it in [1]), Store(), queue.Queue()
+            links, store.link = {"a": socket.socket()}, socket.socket()
+            def count(): store.calls += 1
+            def ask(): return 1
+        """)
+        script = """
+            import own, socket, sqlite3
+            def refused(pool):
+                uses = "base.cursor", "link.fileno", "numbers.close", "links['a']", "store.link", "ask()", "jobs.put"
+                errors = [pool.submit(lambda use: bool(eval(f"own.{use}")), use).exception() for use in uses]
+                return [str(error).split()[2][4:] for error in errors if error]
+            def connect(): own.link, own.store.link = socket.socket(), socket.socket()
+            pool = Executor(1)
+            print(refused(pool))
+            pool.submit(own.count).result()
+            first = own.link
+            connect()
+            own.base, own.numbers, own.links["a"], own.ask = sqlite3.connect("b"), (it for it in [2]), first, first.fileno
+            print(*refused(pool))
+            own.link = first
+            print(*refused(pool))
+            pool.shutdown()
+            connect()
+            print(*refused(Executor(1, initializer=connect)))
+        """
+        self.prints(script, "[] | base link numbers links store ask | base numbers links store ask | base numbers links ask")
+
+    def test_a_module_from_before_dc_keeps_the_handles_that_can_be_compared(self) -> None:
+        self.write_module("""
+            import ctypes, socket, sqlite3, threading
+            same, other, memory, filled = map(sqlite3.connect, ["a", "a", ":memory:", ":memory:"])
+            event, log, library, link = threading.Event(), open("log", "a"), ctypes.CDLL("libm.so.6"), socket.socket()
+        """)
+        script = """
+            import own, sqlite3
+            own.other = sqlite3.connect("b")
+            own.filled.execute("CREATE TABLE t (x)")
+            from dc import Executor
+            pool = Executor(1)
+            names = "same other memory filled event log library link".split()
+            print(*(name for name in names if pool.submit(lambda name: repr(getattr(own, name)), name).exception()))
+        """
+        with mock.patch.object(test_scripts, "PRELUDE", ""):
+            self.prints(script, "other filled link")
 
     def test_every_change_to_a_long_bound_list_is_undone(self) -> None:
         script = """
