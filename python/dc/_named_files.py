@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import sqlite3
 import types
 from concurrent.futures import Future
 from contextlib import suppress
@@ -42,6 +43,8 @@ class _Texts(pickle.Pickler):
         if self._attributes is not None and _is_record(obj):
             return list, (), [value for name, value in vars(obj).items() if name in self._attributes]
         with suppress(Exception):
+            if isinstance(obj, sqlite3.Connection):
+                return list, (), [file for _, _, file in sqlite3.Cursor(obj).execute("PRAGMA database_list")]
             reduced = obj.__reduce_ex__(5)
             if not isinstance(reduced, str):
                 parts = [list(it.values()) if type(it) is dict else it for it in reduced[1:3]]

@@ -196,6 +196,14 @@ class _Recording:
         if self._handed_on.setdefault(path, _versions.of_file(path)):
             self.add(FILE, path, frame)
 
+    def on_database(self, frame: FrameType, name: Any) -> None:
+        # The event does not tell whether the name is taken as a URI.
+        self.on_unseen_use(frame, name)
+        if os.fsdecode(name).startswith("file:"):
+            from urllib.parse import unquote_to_bytes, urlsplit
+
+            self.on_unseen_use(frame, unquote_to_bytes(urlsplit(os.fsdecode(name)).path))
+
     def on_library(self, frame: FrameType, name: Any) -> None:
         self.add(FILE, _path(name), frame)
 
@@ -227,7 +235,7 @@ _HANDLERS: Dict[str, Callable[..., None]] = {
     "pathlib.Path.glob": _Recording.on_pattern,
     "pathlib.Path.rglob": _Recording.on_rglob,
     "exec": _Recording.on_code,
-    "sqlite3.connect": _Recording.on_unseen_use,
+    "sqlite3.connect": _Recording.on_database,
     "ctypes.dlopen": _Recording.on_library,
     "subprocess.Popen": _Recording.on_program,
     "os.system": _Recording.on_command,

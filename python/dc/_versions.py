@@ -25,6 +25,13 @@ def is_within(path: str, directory: str) -> bool:
 
 
 def of_file(path: str) -> str:
+    """SQLite may commit to a log beside the file, and leave the file as it was. A reader makes an empty log."""
+    version = _stamp(path)
+    log = version and _stamp(f"{os.path.realpath(path)}-wal")
+    return f"{version} {log}" if log and not log.startswith("0 ") else version
+
+
+def _stamp(path: str) -> str:
     with suppress(OSError, ValueError):
         status = os.stat(path)
         if stat.S_ISREG(status.st_mode):
@@ -88,7 +95,7 @@ def _of_all(paths: Iterable[str], directory: str, keep: str) -> str:
     # Importing this would slow the start of a worker.
     import hashlib
 
-    entries = sorted({(os.path.relpath(path, directory), of_file(path)) for path in paths if not _is_kept(path, keep)})
+    entries = sorted({(os.path.relpath(path, directory), _stamp(path)) for path in paths if not _is_kept(path, keep)})
     return hashlib.sha256(ascii(entries).encode()).hexdigest()[:32] if entries else ""
 
 

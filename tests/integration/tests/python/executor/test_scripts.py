@@ -356,6 +356,22 @@ class KeptInputs(ScriptCase):
         steps = "write('in-0', 1) | pass | write('in-0', 10) | write('in-1', 5) | os.remove('in-0') | pass"
         self.follows(definitions, steps, "1 0 2 | 1 0 0 | 10 0 2 | 10 5 2 | 0 5 2 | 0 5 0")
 
+    def test_databases_behind_a_uri_a_log_and_a_connection_of_a_module(self) -> None:
+        (self.place / "own.py").write_text("import sqlite3\nBASE = sqlite3.connect('held')")
+        definitions = """
+            import own, sqlite3
+            writers = {name: sqlite3.connect(name) for name in ("a 0", "log-0", "held")}
+            writers["log-0"].execute("PRAGMA journal_mode = WAL")
+            def put(name, number): writers[name].execute(f"PRAGMA user_version = {number}")
+            def work(item):
+                bases = sqlite3.connect(f"file:a%20{item}?mode=ro", uri=True), sqlite3.connect(f"log-{item}"), own.BASE
+                return sum(base.execute("PRAGMA user_version").fetchone()[0] for base in bases)
+            items = [0]
+            for name in writers: put(name, 1)
+        """
+        steps = "pass | pass | put('a 0', 2) | put('log-0', 2) | put('held', 2) | pass"
+        self.follows(definitions, steps, "3 1 | 3 0 | 4 1 | 5 1 | 6 1 | 6 0")
+
     def test_files_that_the_initializer_reads(self) -> None:
         definitions = """
             def initializer(): global RATE; RATE = read(f"in-{len(items)}")
