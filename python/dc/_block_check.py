@@ -60,8 +60,13 @@ class EdgeCheck:
             first = call._replace(returned=call.returned.copy(deep=True))
             second = caller.call(box)
             difference = self._compare(first, second)
-            if self._relies_on_corners and not is_conclusive:
-                is_conclusive = _uneven_cells(as_dataset(second.returned), tuple(call.own)).all()
+            # On a slope a cell alone equals the mean of its neighbours, so the corner's box is also checked as a block.
+            inner = None if difference or is_conclusive else self._box_within(second)
+            if inner is not None:
+                call = second._replace(returned=second.returned.copy(deep=True))
+                second = caller.call(inner)
+                difference = self._compare(call, second)
+                is_conclusive = self._relies_on_corners
             # Near the grid's edge the halos of both blocks may end at the same cell.
             for dim, length in zip(call.own, self._cells.shape):
                 is_conclusive &= not len(second.seen[dim]) == len(call.seen[dim]) < length

@@ -139,6 +139,16 @@ class SeededBlocks(Case):
         with mock.patch("dc._block_check._WEAK_CHECKS_MAX", 0), self.assertRaisesRegex(ValueError, "depend on the block"):
             dc.map_blocks(smooth, slope)
 
+    def test_a_mean_on_a_slope_is_refused_in_blocks_of_one_cell(self) -> None:
+        slope = xarray.DataArray(numpy.arange(49.0).reshape(7, 7), dims=("lat", "lon"))
+
+        def single_cells(cells: Any, box: Any, *_: Any) -> Any:
+            return [(slice(y, y + 1), slice(x, x + 1)) for y in range(7)[box[0]] for x in range(7)[box[1]]]
+
+        for options in ("", "--max-area 1"):
+            with mock.patch("dc._block_worker._cover", single_cells), self.assertRaisesRegex(ValueError, "depend on the block"):
+                dc.map_blocks(smooth, slope, options=options)
+
     def test_a_small_area_does_not_hide_a_stencil(self) -> None:
         data = field()
         data = data.where((data.lat < 45) & (data.lon > 170), 0)
