@@ -60,10 +60,7 @@ impl BenchSubmitter {
             .collect();
         let settings = LinkSettings {
             outbox_bytes_max: 16 << 20,
-            ..LinkSettings::new(
-                dc_model::PROTOCOL_VERSIONS,
-                Arc::new(FrameRules::new(&rules).map_err(connection_error)?),
-            )
+            ..LinkSettings::new(Arc::new(FrameRules::new(&rules).map_err(connection_error)?))
         };
         let session = LinkSession::local(credentials, settings, 0);
         let wants = ResourceRequest {

@@ -24,7 +24,6 @@ def parse_arguments() -> argparse.Namespace:
     commands = parser.add_subparsers(dest="command", required=True)
     test = commands.add_parser("test", help="run scenarios; machines that were up before stay up")
     test.add_argument("--package", type=Path, help="the package under test; by default the installed one, where that is enough")
-    test.add_argument("--released", type=Path, help="the last release's package, for the upgrade")
     test.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"by default all: {', '.join(SCENARIOS)}")
     commands.add_parser("check", help="say what this host lacks")
     commands.add_parser("image", help="build the image, unless it exists")
@@ -102,7 +101,7 @@ def main() -> int:
     network = Network(directory, SUITES[debian])
     match arguments.command:
         case "test":
-            cluster = Cluster(network, arguments.package, arguments.released)
+            cluster = Cluster(network, arguments.package)
             run_scenarios(network, cluster, arguments.scenarios or list(SCENARIOS), directory)
         case "image":
             network.build_image()

@@ -16,30 +16,21 @@ def install_package(machine: Machine, package: Path) -> None:
 
 
 class Cluster:
-    def __init__(self, network: Network, package: Path | None, released: Path | None) -> None:
+    def __init__(self, network: Network, package: Path | None) -> None:
         self.head = network.head
         self.node = network.node
         self.machines = network.machines
         self._package = package
-        self._released = released
 
     def package(self) -> Path:
         if self._package is None:
             raise Failure("dc has to be installed: name its package with --package")
         return self._package
 
-    def released_package(self) -> Path:
-        if self._released is None:
-            raise Failure("name the last release's package with --released")
-        return self._released
-
     def set_up(self, package: Path) -> None:
         """Makes a new cluster in place of any earlier one."""
 
         def install_anew(machine: Machine) -> None:
-            # The last release cannot stop its daemons when it is purged.
-            if machine.succeeds("test -e /usr/bin/dcd -a ! -e /var/lib/dpkg/info/dcrun.prerm"):
-                install_package(machine, self.package())
             machine.run("dpkg --purge dcrun; rm -rf /etc/dc /var/lib/dc")
             install_package(machine, package)
 

@@ -161,9 +161,7 @@ def fork_bomb(cluster: Cluster) -> None:
 
 def upgrade(cluster: Cluster) -> None:
     package = cluster.package()
-    cluster.set_up(cluster.released_package())
-    # The jobs keep the dcrun of 0.4.0, which on the NFS server cannot open a result that is delegated to a client.
-    cluster.head.run("echo 0 >/proc/sys/fs/leases-enable")
+    cluster.set_up(package)
     with nothing_is_lost(cluster.head, running=[job_on_node(cluster), job_on_both(cluster)], restarting=[]):
         for machine, units in [(cluster.head, "dcsched dcd"), (cluster.node, "dcd")]:
             before = main_pids(machine, units)
@@ -171,7 +169,6 @@ def upgrade(cluster: Cluster) -> None:
             cluster.wait_for_nodes()
             check(before.isdisjoint(main_pids(machine, units)), f"an old daemon runs on {machine.name}")
             check_host_settings(machine)
-    cluster.head.run("echo 1 >/proc/sys/fs/leases-enable")
 
 
 def purge_and_check(machine: Machine) -> None:

@@ -164,7 +164,6 @@ impl DecisionBench {
                 speed_permille: 0,
                 memory_max_bytes: 0,
                 devices: Vec::new(),
-                is_outdated: false,
             })));
             self.step(ClusterEvent::ListingComplete { node: NodeId(number) });
             if number % 10 == 0 {

@@ -168,7 +168,6 @@ impl<'a> SchedulerDialAttempt<'a> {
                 conn.on_tick(now_ns)?;
                 let (epoch, seen) = (conn.session().peer_epoch(), search.epoch_min);
                 match conn.session().is_up() {
-                    // A scheduler of an older release sends no epoch.
                     true if self.is_one_of_several && (1..seen).contains(&epoch) => {
                         conn.session().close("");
                         let _ = conn.on_writable(now_ns); // It is closed either way.

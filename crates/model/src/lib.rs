@@ -22,7 +22,6 @@ pub mod subtask;
 pub mod syntax;
 pub mod task_layout;
 pub mod usage;
-pub mod versions;
 pub mod wire;
 
 pub use args::SubtaskArgs;
@@ -42,4 +41,7 @@ pub use syntax::bind::{CpuBind, CpuBindOption};
 pub use syntax::distribution::RankDistribution;
 pub use syntax::restart_on::{RestartCause, RestartCauseSet};
 pub use syntax::timespec::{TimeSpec, TimeSpecError};
-pub use versions::{PROTOCOL_VERSIONS, ProtocolVersions, VERSION_8};
+
+/// The protocol between dc's processes. Each side sends it in its first message, and refuses any other. A change needs
+/// drained nodes; `contrib/debian/preinst` holds the package to that.
+pub const PROTOCOL: u16 = 9;

@@ -45,7 +45,7 @@ fn task_id_offset(job: u64) -> u64 {
 }
 
 /// The job's number, or the long id of the array's task with this index. A long id names a task without the help of a
-/// scheduler. It is the task's `SLURM_JOB_ID` in an array of an earlier release, and on a node of version 7.
+/// scheduler. It is the task's `SLURM_JOB_ID` in an array of an earlier release.
 #[must_use]
 pub fn job_id(job: u64, index: Option<u32>) -> u64 {
     index.map_or(job, |index| {

@@ -1,7 +1,7 @@
 //! The messages between dcrun and the starter over their socket, and their frames.
 //!
 //! A frame is a length (u32, of what follows), a kind (u8) and a body, little-endian. The first message each way
-//! carries [`crate::PROTOCOL_VERSIONS`]. A second socket carries only [`OutputFrame`]s, so that a slow reader of output
+//! carries [`crate::PROTOCOL`]. A second socket carries only [`OutputFrame`]s, so that a slow reader of output
 //! never delays a decision. Important reports are numbered ([`FromStarter::Numbered`]) and kept until they are
 //! acknowledged.
 //!
@@ -24,7 +24,6 @@ pub use fence::{MpiFence, MpiFenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, write_frame};
 pub use from_starter::{AttemptUsage, FileFootprint, FromStarter, RankWork};
 pub(crate) use layouts::WireFormat;
-pub use layouts::sender_version;
 pub use output::{LINE_BYTES_MAX, OutputFrame};
 pub use placement::StarterPlacement;
 pub use resources::{EnforcedLimits, HostGpu, HostGpuDetails, LaunchResources, ScriptMemory, StarterHost};

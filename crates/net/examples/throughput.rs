@@ -14,7 +14,7 @@ fn settings() -> LinkSettings {
     let from = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Scheduler, FrameSender::Local]);
     let rules =
         FrameRules::new(&[FrameRule { kind: FRAME_KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
-    LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules))
+    LinkSettings::new(Arc::new(rules))
 }
 
 fn tls_session_pair() -> (LinkSession, LinkSession) {

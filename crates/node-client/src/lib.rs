@@ -42,8 +42,7 @@ pub fn peer_port_settings(
         .iter()
         .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
         .collect();
-    let mut peer_port_settings =
-        LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
+    let mut peer_port_settings = LinkSettings::new(Arc::new(FrameRules::new(&rules)?));
     peer_port_settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
     peer_port_settings.idle_timeout_ns = IDLE_TIMEOUT_NS;
     Ok(peer_port_settings)

@@ -121,7 +121,7 @@ impl RelayDialer {
             .iter()
             .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
-        let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
+        let settings = LinkSettings::new(Arc::new(FrameRules::new(&rules)?));
         // Any key is accepted: a relay can neither read the traffic nor change it unnoticed, as the node has
         // to prove its own key.
         let admission = KeyAdmission::any_key(PeerRole::Scheduler);

@@ -64,7 +64,7 @@ impl EnrolmentProxy {
             body_bytes_max: ENROL_REQUEST_BYTES_MAX,
         }];
         let rules = FrameRules::new(&rules)?;
-        let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
+        let settings = LinkSettings::new(Arc::new(rules));
         let listener = LocalListener::bind(socket, policy)?;
         Ok(Self { listener, settings, scheduler: Arc::new(scheduler), active_by_user: Arc::default() })
     }

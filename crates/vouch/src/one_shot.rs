@@ -71,8 +71,7 @@ impl OneShotSchedulerClient {
             .iter()
             .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
-        let settings =
-            LinkSettings::new(dc_model::PROTOCOL_VERSIONS, std::sync::Arc::new(FrameRules::new(&rules)?));
+        let settings = LinkSettings::new(std::sync::Arc::new(FrameRules::new(&rules)?));
         let keys = || {
             let endpoint =
                 TlsEndpoint::new(&KeyPair::read(&self.key).map_err(error_text)?).map_err(error_text)?;

@@ -168,7 +168,7 @@ impl JoinFailure {
 
 fn join_link_settings(has_successor: bool) -> Result<LinkSettings, CliError> {
     let rules = FrameRules::new(&[]).map_err(|error| CliError::message(error.to_string()))?;
-    let defaults = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
+    let defaults = LinkSettings::new(Arc::new(rules));
     // A leader that falls silent after its handshake is soon replaced.
     Ok(if has_successor {
         LinkSettings { idle_timeout_ns: defaults.handshake_timeout_ns, ..defaults }

@@ -36,10 +36,6 @@ impl StarterChannel for StarterControlClient {
         StarterControlClient::send(self, message);
     }
 
-    fn confirms_signals(&self) -> bool {
-        self.version() >= dc_model::VERSION_8
-    }
-
     fn waiting_bytes(&self) -> usize {
         StarterControlClient::unsent_bytes(self)
     }
@@ -87,13 +83,6 @@ impl AgentHost for NodeSystem {
     type Opening = PreparedNodeJob;
 
     fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String> {
-        // A scheduler of an older release may have taken over, and would hang up on a report that it does not know.
-        if let FromNode::Report { frame, .. } = message
-            && dc_model::wire::FromStarter::is_frame_of_version_8(frame)
-            && self.uplink.scheduler_version() < dc_model::VERSION_8
-        {
-            return Ok(());
-        }
         self.uplink.send(message, now)
     }
 

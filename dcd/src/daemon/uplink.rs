@@ -180,11 +180,6 @@ impl SchedulerUplink {
         }));
     }
 
-    /// The newest protocol version of the connected scheduler; 0 if there is none.
-    pub fn scheduler_version(&mut self) -> u16 {
-        self.connected.as_mut().and_then(|it| it.conn.session().peer_versions()).map_or(0, |it| it.newest)
-    }
-
     /// Resets the redial delay, once dcsched has accepted this node.
     pub fn on_success(&mut self) {
         self.backoff.on_success();
@@ -279,7 +274,7 @@ impl SchedulerUplink {
     }
 
     fn link_settings(&self) -> dc_net::LinkSettings {
-        let mut settings = dc_net::LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::clone(&self.rules));
+        let mut settings = dc_net::LinkSettings::new(Arc::clone(&self.rules));
         settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
         settings.idle_timeout_ns = self.idle_ns;
         settings

@@ -37,7 +37,7 @@ pub(super) fn serve_exec_session(
         Err(error) => format!("the job's starter does not answer: {error}"),
         Ok(mut conn) => match BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS) {
             Err(error) => {
-                format!("the job's starter takes no visits, and may be of an older release: {error}")
+                format!("the job's starter takes no visits: {error}")
             }
             Ok(mut starter) => {
                 starter.send(request)?;

@@ -66,8 +66,7 @@ impl FakeJoinScheduler {
         let mut acceptor =
             TlsAcceptor::new(listener, ConnectionLimiter::new(ConnectionLimits::default())).unwrap();
         let thread = std::thread::spawn(move || {
-            let settings =
-                LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&[]).unwrap()));
+            let settings = LinkSettings::new(Arc::new(FrameRules::new(&[]).unwrap()));
             let started_at = Instant::now();
             for _ in 0..connections {
                 let admission = KeyAdmission::from_peers(peers.peers(), &[PeerRole::Node, PeerRole::Client])

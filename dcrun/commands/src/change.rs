@@ -124,12 +124,6 @@ pub fn request_change(
     jobs: Vec<u64>,
     change: Change,
 ) -> Result<String, ClusterError> {
-    let is_of_version_8 = change.no_requeue.is_some() || change.nice.is_some() || change.top_rank.is_some();
-    if is_of_version_8 && connection.version() < dc_model::VERSION_8 {
-        // An earlier scheduler would ignore the setting.
-        let text = "the scheduler must be upgraded for requeue=, nice= and top".to_owned();
-        return Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text });
-    }
     let change = Box::new(change);
     connection.request_text(|request| FromClient::Change { request, jobs, change })
 }

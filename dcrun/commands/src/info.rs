@@ -81,10 +81,10 @@ const NODE_COLUMNS: &[TableColumn<ListedNode>] = &[
     TableColumn::numeric("heartbeats", |n| n.heartbeats.to_string()),
     TableColumn::numeric("load", |n| format!("{:.2}", fixed_point_to_f64(n.load_centi, 100))),
     TableColumn::numeric("memory", |n| format_short_memory(n.memory_bytes)),
-    TableColumn::numeric("allocmem", |n| format_short_memory(n.added.memory_used_bytes)),
+    TableColumn::numeric("allocmem", |n| format_short_memory(n.memory_used_bytes)),
     TableColumn::numeric("cpu", |n| format_busy(n.usage.map(|it| it.cores_milli), n.cores_used.into())),
     TableColumn::numeric("mem", |n| {
-        let given = Some(n.added.memory_used_bytes).filter(|bytes| *bytes > 0);
+        let given = Some(n.memory_used_bytes).filter(|bytes| *bytes > 0);
         format_memory_use(n.usage.map(|it| it.mem_bytes).filter(|_| n.cores_used > 0), given)
     }),
     TableColumn::numeric("read", |n| format_bytes(n.usage.map(|it| it.read_bytes_per_s))),
@@ -172,7 +172,7 @@ impl<'a> DcinfoNodeJson<'a> {
             cores: row.cores,
             cores_used: row.cores_used,
             memory_bytes: row.memory_bytes,
-            memory_used_bytes: row.added.memory_used_bytes,
+            memory_used_bytes: row.memory_used_bytes,
             ranks: row.ranks,
             subtasks_done: row.done,
             heartbeats: row.heartbeats,

@@ -65,8 +65,6 @@ pub(crate) struct PendingAllocation {
     command_name: String,
     target: Arc<SchedulerTarget>,
     subscription: JobSubscription,
-    /// The version of the protocol that the scheduler speaks.
-    version: u16,
 }
 
 /// Finds the scheduler's address for a Slurm command that runs in `allocation`, or outside any allocation if that is
@@ -191,20 +189,14 @@ impl PendingAllocation {
         )?;
         let vars = process_env.vars.iter().filter(|(name, _)| name == "PATH").cloned().collect();
         let from = SubmitContext { cwd: process_env.cwd.clone(), vars, scheduler: None, config: None };
-        let BatchRequest { record, mut resource_request, .. } = BatchRequest::new(
-            &placeholder_for(command),
-            &[],
-            &options,
-            (&nodes, connection.version()),
-            from,
-        )?;
+        let BatchRequest { record, mut resource_request, .. } =
+            BatchRequest::new(&placeholder_for(command), &[], &options, &nodes, from)?;
         resource_request.detached = is_detached;
         resource_request.tmp_bytes = tmp_bytes;
         let of_partition = dcrun_commands::batch::policy::partition_warning(&options, &mut connection);
         for text in tmp_disk::warning(&options, tmp_bytes).into_iter().chain(of_partition) {
             print_error_line(name, &format!("Warning: {text}"));
         }
-        let version = connection.version();
         let (connection, accepted, attached) = PreparedSubmission::new(&record, resource_request)?
             .send_and_attach(connection, &target, signals)?;
         dcrun_run::naming::record_submission(record.uuid, accepted.id);
@@ -212,7 +204,7 @@ impl PendingAllocation {
         let target = Arc::new(target);
 
         let subscription = JobSubscription::new(connection, Arc::clone(&target), record.uuid, attached)?;
-        Ok(Self { id: accepted.id, command_name: name.to_owned(), target, subscription, version })
+        Ok(Self { id: accepted.id, command_name: name.to_owned(), target, subscription })
     }
 
     /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
@@ -354,8 +346,7 @@ impl PendingAllocation {
                 if outcome.is_success() {
                     self.subscription.end_placeholder(SIGURG as u8, None);
                 } else {
-                    let failure = (self.version >= dc_model::VERSION_8).then_some(outcome);
-                    self.subscription.end_placeholder(SIGWINCH as u8, failure);
+                    self.subscription.end_placeholder(SIGWINCH as u8, Some(outcome));
                 }
                 sent = Some(Instant::now());
             }

@@ -178,9 +178,6 @@ impl Daemon {
         self.submit_node_merges()?;
         self.submit_notifications()?;
         self.serve_alarms()?;
-        while let Some(refusal) = self.links.take_refusal_of_outdated_node() {
-            self.step_core(refusal)?;
-        }
         self.finish_iteration()?;
         if is_told_to_exit {
             return Ok(LoopControl::Exit);

@@ -32,8 +32,7 @@ pub(super) fn session_settings() -> Result<LinkSettings, FrameRuleError> {
         .iter()
         .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
         .collect();
-    let mut session_settings =
-        LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
+    let mut session_settings = LinkSettings::new(Arc::new(FrameRules::new(&rules)?));
     session_settings.handshake_timeout_ns = HANDSHAKE_TIMEOUT_NS;
     session_settings.outbox_bytes_max = 64 << 10;
     Ok(session_settings)

@@ -44,8 +44,7 @@ fn run_fake_node(
     all: &[u8],
     answered: &AtomicU32,
 ) -> FenceNodeStats {
-    let part =
-        MpiFence { accepts_chunks: true, ..MpiFence::unchunked(FENCE_ID, nodes, part_of(node.number)) };
+    let part = MpiFence::unchunked(FENCE_ID, nodes, part_of(node.number));
     let mut frame = Vec::new();
     FromStarter::Fence(part).encode(&mut frame);
     let part = FromNode::Report { job: uuid(1), starter: 1, seq: 0, frame };

@@ -1,9 +1,9 @@
 //! Peers of all kinds: with TLS, tokens, other versions, invalid messages, in floods, or never reading.
 
 use crate::harness::*;
+use dc_model::PROTOCOL;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{FromClient, FromNode, ToClient};
-use dc_model::{PROTOCOL_VERSIONS, ProtocolVersions};
 use dc_net::{
     JoinToken, KeyAdmission, KeyFingerprint, KeyPair, LinkConn, LinkEvent, LinkSession, PeerName, PeerRole,
     PeersFile, StreamSocket, TlsEndpoint, TokensFile, TrustedPeer, UnixSeconds, connect_tcp,
@@ -50,7 +50,7 @@ impl TlsTestDaemon {
     }
 
     fn dial(&self, endpoint: &TlsEndpoint) -> Result<BlockingTestConnection, String> {
-        let settings = BlockingTestConnection::settings(PROTOCOL_VERSIONS);
+        let settings = BlockingTestConnection::settings(PROTOCOL);
         let session = LinkSession::dial(endpoint, self.admission(), settings, 0, UnixSeconds::now()).unwrap();
         BlockingTestConnection::after_handshake(LinkConn::new(
             StreamSocket::Tcp(connect_tcp(self.at).unwrap()),
@@ -219,7 +219,7 @@ fn join_token_admits_only_one_node() {
         )
         .unwrap();
     let join = |key: &TlsEndpoint, token: JoinToken, name: &str| -> Result<String, String> {
-        let settings = BlockingTestConnection::settings(PROTOCOL_VERSIONS);
+        let settings = BlockingTestConnection::settings(PROTOCOL);
         let name = PeerName::parse(name).unwrap();
         let session = LinkSession::join(key, token, name, settings, 0, UnixSeconds::now()).unwrap();
         let mut talk = BlockingTestConnection::after_handshake(LinkConn::new(
@@ -281,10 +281,9 @@ fn malformed_message_closes_only_its_connection() {
 #[test]
 fn incompatible_version_is_refused_without_affecting_others() {
     let daemon = TestScheduler::started("");
-    let error =
-        BlockingTestConnection::connect_as(&daemon.socket(), ProtocolVersions { newest: 1, oldest: 1 })
-            .and_then(|mut talk| talk.receive(Instant::now() + DEADLINE))
-            .unwrap_err();
+    let error = BlockingTestConnection::connect_as(&daemon.socket(), PROTOCOL - 1)
+        .and_then(|mut talk| talk.receive(Instant::now() + DEADLINE))
+        .unwrap_err();
     assert!(error.contains("version"), "{error}");
     daemon.wait_log("version");
     daemon.client().submit_ok(&record(1, 1));
@@ -477,7 +476,7 @@ fn as_another_user() {
             dc_net::dial_local(socket.as_ref(), &dc_net::LocalSocketPolicy::Everyone).unwrap();
         BlockingTestConnection::after_handshake(LinkConn::new(
             StreamSocket::Unix(stream),
-            LinkSession::local(credentials, BlockingTestConnection::settings(PROTOCOL_VERSIONS), 0),
+            LinkSession::local(credentials, BlockingTestConnection::settings(PROTOCOL), 0),
         ))
         .unwrap()
     });

@@ -54,7 +54,7 @@ impl Node {
         let usage = usage.get(&row.name);
         Self {
             cores_busy: usage.map(|it| from_thousandths(it.cores_milli)),
-            memory_used_bytes: row.added.memory_used_bytes,
+            memory_used_bytes: row.memory_used_bytes,
             memory_resident_bytes: usage.map(|it| it.mem_bytes),
             resources: by_name(&row.resources),
             resources_used: by_name(&row.resources_used),

@@ -224,7 +224,6 @@ impl ClusterSimulation {
         .to_le_bytes();
         let registration = NodeRegistration {
             devices: Vec::new(),
-            is_outdated: false,
             name: node.name.clone(),
             incarnation: NodeIncarnation {
                 boot_id: [node.boot; 16],

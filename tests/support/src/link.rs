@@ -12,6 +12,6 @@ pub fn settings(from: &[FrameSender], tables: &[&[MessageKindSpec]]) -> LinkSett
     let rules: Vec<FrameRule> = tables.concat().into_iter().map(rule).collect();
     LinkSettings {
         outbox_bytes_max: 32 << 20,
-        ..LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules).unwrap()))
+        ..LinkSettings::new(Arc::new(FrameRules::new(&rules).unwrap()))
     }
 }

@@ -106,14 +106,8 @@ impl NodeOutputReader {
 
     /// When a file on a node was last written, in milliseconds since 1970; `None` if the node has no such file.
     pub fn change_time_on(&mut self, node: &NodeRow, path: &Path) -> Result<Option<u64>, NodeOutputError> {
-        let was_unreachable = self.unreachable.contains_key(&node.number);
         let path = path.as_os_str().as_bytes().to_vec();
-        let answer = self.ask(node, &DataRequest::ChangeTime { uid: self.uid, path });
-        // A node of an earlier release hangs up at this request, and answers the others.
-        if !was_unreachable {
-            self.unreachable.remove(&node.number);
-        }
-        match answer? {
+        match self.ask(node, &DataRequest::ChangeTime { uid: self.uid, path })? {
             DataReply::ChangeTime(unix_ms) => Ok(unix_ms),
             _ => Err(unexpected_answer(node)),
         }

@@ -117,8 +117,7 @@ impl NodeConnector for FakeNodeConnector {
         let rule =
             |(kind, _, bytes): &(u8, &str, usize)| FrameRule { kind: *kind, from, body_bytes_max: *bytes };
         let rules: Vec<FrameRule> = FROM_PEER_KINDS.iter().map(rule).collect();
-        let settings =
-            LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules).unwrap()));
+        let settings = LinkSettings::new(Arc::new(FrameRules::new(&rules).unwrap()));
         let conn = LinkConn::new(StreamSocket::Unix(socket), LinkSession::local(who, settings, 0));
         self.new_nodes.lock().unwrap().send(FakeOutputNode { number: node.number, conn, sent: 0 }).unwrap();
         Ok(stream)

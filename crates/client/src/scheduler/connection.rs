@@ -157,14 +157,6 @@ impl SchedulerConnection {
         &self.place
     }
 
-    /// The newest protocol version that the scheduler understands.
-    pub fn version(&mut self) -> u16 {
-        match self.conn.session().peer_versions() {
-            Some(versions) => versions.newest,
-            None => 0,
-        }
-    }
-
     pub(crate) fn next_request_id(&mut self) -> u64 {
         self.last_request_id += 1;
         self.last_request_id

@@ -15,16 +15,7 @@ pub enum DefineOutcome {
 }
 
 impl SchedulerConnection {
-    pub(super) fn require_version_8(&mut self, purpose: &str) -> Result<(), ClusterError> {
-        if self.version() >= dc_model::VERSION_8 {
-            return Ok(());
-        }
-        let text = format!("the scheduler must be upgraded for {purpose}");
-        Err(ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text })
-    }
-
     pub fn definitions(&mut self) -> Result<SiteDefinitions, ClusterError> {
-        self.require_version_8("lists of accounts")?;
         match self.query(SchedulerQuery::Definitions)? {
             ToClient::Definitions { definitions, .. } => Ok(*definitions),
             _ => self.unexpected_answer(),
@@ -64,7 +55,6 @@ impl SchedulerConnection {
     }
 
     pub fn statistics(&mut self) -> Result<SchedulerStatistics, ClusterError> {
-        self.require_version_8("its statistics")?;
         match self.query(SchedulerQuery::Statistics)? {
             ToClient::Statistics { statistics, .. } => Ok(statistics),
             _ => self.unexpected_answer(),

@@ -9,7 +9,6 @@ use dc_model::cluster::query::pending::{ExpectedStart, PriorityFactors};
 use dc_model::cluster::script_run::ScriptRunState;
 use dc_model::cluster::{FromClient, JobRow, RunId, SchedulerQuery, ToClient};
 use dc_model::{JobId, slurm};
-use std::collections::BTreeMap;
 
 /// A small page does not hold up the scheduler's other clients.
 const REQUESTS_PER_PAGE: usize = 1000;
@@ -23,21 +22,11 @@ impl SchedulerConnection {
     pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
         let mut all = Vec::new();
         loop {
-            let ToClient::Details { mut jobs, next, held, numbers, limits_ms, held_nodes, .. } =
+            let ToClient::Details { jobs, next, .. } =
                 self.query(SchedulerQuery::Details(selection.clone()))?
             else {
                 return self.unexpected_answer();
             };
-            let mut held_nodes = held_nodes.into_iter();
-            let mut held = held.into_iter();
-            let mut numbers = numbers.into_iter();
-            let mut limits_ms = limits_ms.into_iter();
-            for run in jobs.iter_mut().flat_map(|job| &mut job.runs) {
-                run.held = held.next().flatten();
-                run.number = numbers.next().unwrap_or(0);
-                run.limit_ms = limits_ms.next().flatten();
-                run.held_nodes = held_nodes.next().unwrap_or_default();
-            }
             all.extend(jobs);
             if next <= selection.first_id {
                 return Ok(all);
@@ -51,10 +40,6 @@ impl SchedulerConnection {
         let mut all = Vec::with_capacity(rows.len());
         for page in rows.chunks(REQUESTS_PER_PAGE) {
             let ids: Vec<u64> = page.iter().map(|row| row.id).collect();
-            if self.version() < dc_model::VERSION_8 {
-                all.extend(self.job_requests_from_details(&ids)?);
-                continue;
-            }
             match self.query(SchedulerQuery::JobRequests(ids))? {
                 ToClient::JobRequests { jobs, .. } if jobs.len() == page.len() => all.extend(jobs),
                 _ => return self.unexpected_answer(),
@@ -63,24 +48,10 @@ impl SchedulerConnection {
         Ok(all)
     }
 
-    fn job_requests_from_details(&mut self, ids: &[u64]) -> Result<Vec<Option<JobRequest>>, ClusterError> {
-        let selection = JobDetailFilter {
-            ids: ids.to_vec(),
-            include_ended: true,
-            include_steps: true,
-            ..JobDetailFilter::default()
-        };
-        let mut requests = BTreeMap::new();
-        for job in self.job_details(selection)? {
-            requests.insert(job.id, JobRequest::from_detail(&job));
-        }
-        Ok(ids.iter().map(|id| requests.remove(id)).collect())
-    }
-
     /// Finds the job or task that a value of `SLURM_JOB_ID` names. An array's own number names the whole array, and an
     /// unknown number a job that does not exist.
     pub fn run_of_number(&mut self, number: u64) -> Result<RunId, ClusterError> {
-        if !slurm::TASK_NUMBERS.contains(&number) || self.version() < dc_model::VERSION_8 {
+        if !slurm::TASK_NUMBERS.contains(&number) {
             let (job, task) = slurm::split_job_id(number);
             return Ok(RunId::new(JobId(job), task));
         }

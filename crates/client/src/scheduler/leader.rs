@@ -107,10 +107,7 @@ fn build_leader_search<'a>(
         what: "set the table of messages up",
         source: io::Error::other(bad),
     })?;
-    let settings = LinkSettings {
-        outbox_bytes_max: OUTBOX_BYTES_MAX,
-        ..LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules))
-    };
+    let settings = LinkSettings { outbox_bytes_max: OUTBOX_BYTES_MAX, ..LinkSettings::new(Arc::new(rules)) };
     Ok(LeaderSearch { timeout: target.connect_timeout, ..LeaderSearch::new(places, settings) })
 }
 

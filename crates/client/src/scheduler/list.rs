@@ -84,12 +84,7 @@ impl SchedulerConnection {
     /// Fetches the cluster's node features, QOS, licenses and reservations.
     pub fn site_policy(&mut self) -> Result<SiteStatus, ClusterError> {
         match self.round_trip(|request| FromClient::Query { request, query: SchedulerQuery::Site }, &())? {
-            ToClient::Site { mut site, .. } => {
-                for (row, rules) in site.reservations.iter_mut().zip(&site.reservation_rules) {
-                    row.rules = rules.clone();
-                }
-                Ok(*site)
-            }
+            ToClient::Site { site, .. } => Ok(*site),
             _ => self.unexpected_answer(),
         }
     }
@@ -126,12 +121,9 @@ impl SchedulerConnection {
         let read = |connection: &mut Self, request| {
             let mut all = Vec::new();
             loop {
-                let ToClient::Jobs { mut jobs, last, requested, .. } =
-                    connection.wait_for_answer(request, signals)?
-                else {
+                let ToClient::Jobs { jobs, last, .. } = connection.wait_for_answer(request, signals)? else {
                     return connection.unexpected_answer();
                 };
-                jobs.iter_mut().zip(requested).for_each(|(job, requested)| job.requested = requested);
                 all.extend(jobs);
                 if last {
                     return Ok(all);
@@ -207,8 +199,6 @@ impl SchedulerConnection {
         &mut self,
         mut query: AccountingQuery,
     ) -> Result<Vec<AccountingEntry>, ClusterError> {
-        // An earlier scheduler has only the totals.
-        query.by_run &= self.version() >= dc_model::VERSION_8;
         let mut all = Vec::new();
         loop {
             let question = |request| FromClient::Accounting { request, query: Box::new(query.clone()) };
@@ -223,9 +213,6 @@ impl SchedulerConnection {
     }
 
     pub fn accounting_sums(&mut self, query: AccountingQuery) -> Result<Vec<AccountingTotals>, ClusterError> {
-        if query.group_by.iter().any(|key| key == "qos") {
-            self.require_version_8("sums by QOS")?;
-        }
         let rows =
             |answer| if let ToClient::AccountingTotals { sums, .. } = answer { Some(sums) } else { None };
         self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)

@@ -117,11 +117,6 @@ impl SchedulerConnection {
     /// # Errors
     /// Fails if the scheduler refuses the order or does not answer.
     pub fn send_order(&mut self, order: OperatorOrder) -> Result<String, ClusterError> {
-        if matches!(order, OperatorOrder::SuspendTasks { .. }) && self.version() < dc_model::VERSION_8 {
-            let text =
-                "this scheduler suspends only whole arrays: name the array, or upgrade dcsched".to_owned();
-            return Err(ClusterError::Refused { exit_status: 1, text });
-        }
         self.request_text(|request| FromClient::Operate { request, order })
     }
 

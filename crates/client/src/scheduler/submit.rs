@@ -101,10 +101,7 @@ impl PreparedSubmission {
 
     /// Queues the submit request, and returns its id.
     fn enqueue_request(&self, connection: &mut SchedulerConnection) -> Result<u64, ClusterError> {
-        let Self { idempotency_key: key, mut resource_request, record, .. } = self.clone();
-        if connection.version() < dc_model::VERSION_8 {
-            resource_request.downgrade_to_version_7();
-        }
+        let Self { idempotency_key: key, resource_request, record, .. } = self.clone();
         let request = connection.next_request_id();
         let resource_request = Box::new(resource_request);
         connection.send(&FromClient::Submit { request, key, resource_request, record })?;
@@ -120,12 +117,7 @@ impl PreparedSubmission {
         let ToClient::Accepted { id, .. } = connection.wait_for_answer(request, signals)? else {
             return connection.unexpected_answer();
         };
-        let mut warnings = Vec::from_iter(connection.submission_warning());
-        if self.resource_request.nice != 0 && connection.version() < dc_model::VERSION_8 {
-            warnings.push("--nice has no effect until the scheduler is upgraded".to_owned());
-        }
-        let warning = if warnings.is_empty() { None } else { Some(warnings.join("; ")) };
-        Ok(AcceptedSubmission { id, warning })
+        Ok(AcceptedSubmission { id, warning: connection.submission_warning() })
     }
 }
 
@@ -213,9 +205,6 @@ impl SchedulerConnection {
         mut resource_request: ResourceRequest,
         mut record: JobRecord,
     ) -> Result<Option<String>, ClusterError> {
-        if self.version() < dc_model::VERSION_8 {
-            resource_request.downgrade_to_version_7();
-        }
         resource_request.scheduling.subtasks = record.subtasks.len();
         // The scheduler checks a trial in its main loop, so only an array's first task is sent.
         record.subtasks = JobSubtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();

@@ -172,13 +172,13 @@ pub enum FromClient {
         tasks: Array,
     },
     /// Declares that the client runs inside this job, so that its next requests may stop the job or list its nodes. No
-    /// reply. Since version 7.
+    /// reply.
     InJob {
         job: u64,
         /// The index of the task, in an array.
         task: Option<u32>,
     },
-    /// Asks for the state of a script, or of the task of an array that is this subtask. Since version 8.
+    /// Asks for the state of a script, or of the task of an array that is this subtask.
     ScriptRun {
         request: u64,
         job: JobUuid,
@@ -186,7 +186,7 @@ pub enum FromClient {
         /// The command whose finished steps are wanted.
         command: Option<u64>,
     },
-    /// Records a finished step of a script. The reply is an empty text, once the record is on disk. Since version 8.
+    /// Records a finished step of a script. The reply is an empty text, once the record is on disk.
     StepDone {
         request: u64,
         job: JobUuid,
@@ -210,7 +210,7 @@ pub enum FromClient {
         leaders_only: bool,
         /// Whether the ranks are asked for a checkpoint too.
         wants_checkpoint: bool,
-        /// From an srun or salloc that ends its own job: how its command has failed. Since version 8.
+        /// From an srun or salloc that ends its own job: how its command has failed.
         command_outcome: Option<crate::Outcome>,
     },
     /// The merge requested by [`ToClient::Merge`] has ended.
@@ -263,16 +263,15 @@ pub enum FromClient {
         nodes: Vec<String>,
         drain: bool,
         reason: String,
-        /// Whether the jobs there that can save continue on other nodes. Since version 7.
+        /// Whether the jobs there that can save continue on other nodes.
         moves_jobs: bool,
     },
-    /// Since version 7.
     Operate {
         request: u64,
         order: super::control::OperatorOrder,
     },
     /// Changes accounts, users and QOS: all or none. The reply is a text with warnings, or
-    /// [`ToClient::Definitions`] if `version` is out of date. Since version 8.
+    /// [`ToClient::Definitions`] if `version` is out of date.
     Define {
         request: u64,
         version: u64,
@@ -383,8 +382,6 @@ pub enum ToClient {
         /// The jobs; a long list is split over several answers.
         jobs: Vec<JobRow>,
         last: bool,
-        /// That field of each job, or nothing.
-        requested: Vec<[u32; 2]>,
     },
     Subtasks {
         request: u64,
@@ -421,16 +418,7 @@ pub enum ToClient {
     /// Reply to [`SchedulerQuery::JobRequests`], in the order asked; an unknown job has `None`.
     JobRequests { request: u64, jobs: Vec<Option<super::query::job_request::JobRequest>> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
-    /// `held`, `numbers`, `limits_ms` and `held_nodes` have that field of each run of each job, or nothing.
-    Details {
-        request: u64,
-        jobs: Vec<super::query::detail::JobDetail>,
-        next: u64,
-        held: Vec<Option<super::query::detail::ResourceTotals>>,
-        numbers: Vec<u64>,
-        limits_ms: Vec<Option<u64>>,
-        held_nodes: Vec<Vec<super::query::detail::HeldNode>>,
-    },
+    Details { request: u64, jobs: Vec<super::query::detail::JobDetail>, next: u64 },
     /// Reply to [`SchedulerQuery::TaskOfNumber`].
     Task { request: u64, task: Option<RunId> },
     /// Reply to [`SchedulerQuery::Priorities`], in the order asked. `weights` has the most that each factor can be.

@@ -1,5 +1,4 @@
-//! What operators order for queues, nodes and running jobs, and the records of these orders and of power saving. Since
-//! version 7.
+//! What operators order for queues, nodes and running jobs, and the records of these orders and of power saving.
 
 use super::{Hold, LabelLayout, NODE_NAME_BYTES_MAX};
 use crate::codec::{BoundedList, BoundedText, ByteFormat};
@@ -112,7 +111,7 @@ pub enum OperatorOrder {
         nodes: Vec<String>,
         is_on: bool,
     },
-    /// Concerns those of an array's `tasks` that run. Since version 8.
+    /// Concerns those of an array's `tasks` that run.
     SuspendTasks {
         job: u64,
         tasks: Array,

@@ -163,7 +163,7 @@ pub enum DataRequest {
         restart: Restart,
         /// Length of the whole file, in bytes.
         bytes: u64,
-        /// The sending node; if it is lost, the copy is forwarded. This field and the next two exist since version 7.
+        /// The sending node; if it is lost, the copy is forwarded.
         from: String,
         /// The subtask's checkpoints to retain when newer ones arrive, at most two; empty: unchanged.
         retained: Vec<Restart>,
@@ -228,7 +228,7 @@ pub enum DataRequest {
     Run {
         job: JobUuid,
         argv: Vec<Vec<u8>>,
-        /// The one task of an array beside which it runs. Since version 8.
+        /// The one task of an array beside which it runs.
         task: Option<SubtaskId>,
     },
     /// Sends a signal to the process group of the command started by [`DataRequest::Run`].
@@ -243,11 +243,10 @@ pub enum DataRequest {
         deaths_max: u32,
     },
     /// Starts forwarding the clients of a step's X display. As after [`DataRequest::Items`], a byte stream follows.
-    /// Since version 7.
     X11 {
         job: JobUuid,
     },
-    /// Asks the node to store a copy of a result file; answered like [`DataRequest::PutCopy`]. Since version 7.
+    /// Asks the node to store a copy of a result file; answered like [`DataRequest::PutCopy`].
     PutResult {
         job: JobUuid,
         subtask: SubtaskId,
@@ -259,26 +258,26 @@ pub enum DataRequest {
         /// The sending node's name; if that node is lost, the copy is forwarded.
         from: String,
     },
-    /// Asks which job of the user `uid` has the TCP connection from this port of the node. Since version 8.
+    /// Asks which job of the user `uid` has the TCP connection from this port of the node.
     JobOfConnection {
         uid: u32,
         port: u16,
     },
-    /// Requests the [`DataReply::ChangeTime`] of a file that the user `uid` owns. Since version 8.
+    /// Requests the [`DataReply::ChangeTime`] of a file that the user `uid` owns.
     ChangeTime {
         uid: u32,
         path: Vec<u8>,
     },
-    /// Requests a [`DataReply::FilePiece`] of a file that the user `uid` owns. Since version 7.
+    /// Requests a [`DataReply::FilePiece`] of a file that the user `uid` owns.
     ReadFile {
         uid: u32,
-        /// An absolute path, or since version 8 one that begins with a job's uuid, for a file in that job's directory.
+        /// An absolute path, or one that begins with a job's uuid, for a file in that job's directory.
         path: Vec<u8>,
         offset: u64,
         /// The most bytes to send; at most [`CHUNK_BYTES_MAX`] are.
         limit: u32,
     },
-    /// Requests the [`DataReply::HeldOutput`] after a position. Since version 7.
+    /// Requests the [`DataReply::HeldOutput`] after a position.
     ReadOutput {
         job: JobUuid,
         after: Option<OutputPosition>,

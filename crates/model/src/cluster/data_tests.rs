@@ -50,7 +50,7 @@ fn sample_replies() -> Vec<DataReply> {
     ]
 }
 
-fn sample_requests_v6() -> Vec<DataRequest> {
+fn sample_session_requests() -> Vec<DataRequest> {
     let run = DataRequest::Run { job: JOB, argv: vec![b"ps".to_vec()], task: None };
     let items = DataRequest::Items { job: JOB, is_framed: true, deaths_max: 3 };
     vec![DataRequest::Stacks { job: JOB }, run, DataRequest::Signal(2), DataRequest::Written, items]
@@ -65,7 +65,7 @@ const PUT_RESULT: DataRequest = DataRequest::PutResult {
     from: String::new(),
 };
 
-fn sample_replies_v6() -> Vec<DataReply> {
+fn sample_session_replies() -> Vec<DataReply> {
     let backtrace = ThreadBacktrace {
         rank: Rank(1),
         subtask: SubtaskId(2),
@@ -102,41 +102,11 @@ fn sample_log_messages() -> (Vec<DataRequest>, Vec<DataReply>) {
 }
 
 #[test]
-fn change_times_match_golden_bytes() {
-    let request = DataRequest::ChangeTime { uid: 1, path: b"/o".to_vec() };
-    let reply = DataReply::ChangeTime(Some(2));
-    let text = hex_line((request.kind(), request.body())) + &hex_line((reply.kind(), reply.body()));
-    assert_eq!(text, "e3 01000000020000002f6f\nbe 010200000000000000\n");
-}
-
-#[test]
-fn jobs_of_connections_match_golden_bytes() {
-    let request = DataRequest::JobOfConnection { uid: 1, port: 2 };
-    let reply = DataReply::JobOfConnection(Some(3));
-    let text = hex_line((request.kind(), request.body())) + &hex_line((reply.kind(), reply.body()));
-    assert_eq!(text, "e4 010000000200\nbf 010300000000000000\n");
-}
-
-#[test]
-fn log_messages_match_golden_bytes() {
-    let (requests, replies) = sample_log_messages();
-    let mut text: String = requests.iter().map(|m| hex_line((m.kind(), m.body()))).collect();
-    text.extend(replies.iter().map(|m| hex_line((m.kind(), m.body()))));
-    let (job, end) = ("07".repeat(16), "0101000000000000000200000000000000");
-    let golden = format!(
-        "e0 01000000020000002f6f020000000000000003000000\ne1 {job}{end}\n\
-         bc 010100000000000000020000000000000003000000000000000100000004\n\
-         bd 010100000003000000040000000500000001000100000006{end}00\n"
-    );
-    assert_eq!(text, golden);
-}
-
-#[test]
 fn data_messages_round_trip() {
     assert_round_trips(
         &[
             sample_requests(),
-            sample_requests_v6(),
+            sample_session_requests(),
             vec![PUT_RESULT, DataRequest::X11 { job: JOB }],
             sample_log_messages().0,
             vec![DataRequest::ChangeTime { uid: 1, path: b"/o".to_vec() }],
@@ -150,7 +120,7 @@ fn data_messages_round_trip() {
     assert_round_trips(
         &[
             sample_replies(),
-            sample_replies_v6(),
+            sample_session_replies(),
             sample_log_messages().1,
             vec![DataReply::ChangeTime(Some(2)), DataReply::JobOfConnection(Some(3))],
         ]
@@ -159,29 +129,6 @@ fn data_messages_round_trip() {
         |m| (m.kind(), m.body()),
         DataReply::decode,
     );
-}
-
-fn hex_line((kind, body): (u8, Vec<u8>)) -> String {
-    let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{kind:02x} {digits}\n")
-}
-
-#[test]
-fn put_result_matches_golden_bytes() {
-    let wanted = format!("af {}010000000200000001030000000400000000000000\n", "07".repeat(16));
-    assert_eq!(hex_line((PUT_RESULT.kind(), PUT_RESULT.body())), wanted);
-}
-
-#[test]
-fn exec_session_messages_match_golden_bytes() {
-    let mut text: String = sample_requests_v6().iter().map(|m| hex_line((m.kind(), m.body()))).collect();
-    text.extend(sample_replies_v6().iter().map(|m| hex_line((m.kind(), m.body()))));
-    let job = "07".repeat(16);
-    let backtrace = "010000000200000003000000010000006b010100000001000000660100000065";
-    let golden = format!(
-        "aa {job}\nab {job}01000000020000007073\nac 02\nad \nae {job}0103000000\nb8 {backtrace}\nb9 0100000001\nba \nbb 03\n"
-    );
-    assert_eq!(text, golden);
 }
 
 #[test]
@@ -198,19 +145,4 @@ fn oversized_or_unsafe_data_messages_are_rejected() {
     let mut body = JOB.0.to_vec();
     body.extend(u32::MAX.to_le_bytes());
     assert!(DataRequest::decode(0xa0, &body).is_err());
-}
-
-#[test]
-fn data_messages_match_golden_bytes() {
-    let mut text: String = sample_requests().iter().map(|m| hex_line((m.kind(), m.body()))).collect();
-    text.extend(sample_replies().iter().map(|m| hex_line((m.kind(), m.body()))));
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster/data_golden.hex");
-    if std::env::var_os("DC_REWRITE").is_some() {
-        std::fs::write(path, &text).expect("the file can be written");
-    }
-    assert_eq!(
-        text,
-        include_str!("data_golden.hex"),
-        "set DC_REWRITE=1 to write them anew, with a new version"
-    );
 }

@@ -122,8 +122,8 @@ layouts! { WireFormat;
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
     struct SchedulerPosition { history, run, record }
     struct HeldAttempt { subtask, attempt, rank, cpus, devices, ended, from }
-    struct NodeJobList { number, is_complete, jobs; job_numbers, bookings, job_addresses: BoundedList<BoundedList<AddressText>> }
-    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory, number: crate::codec::NotEncoded, addresses: crate::codec::NotEncoded }
+    struct NodeJobList { number, is_complete, jobs, bookings }
+    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory, number, addresses: BoundedList<AddressText> }
     struct RankProgress { subtask, attempt, cells, checkpoints }
     struct NodeAddress { name: NodeName, address: AddressText, fingerprint: FingerprintText }
 }
@@ -248,8 +248,8 @@ layouts! { WireFormat;
         0x63 => Report { job, node, frame },
         0x64 => Merge { job },
         0x65 => Ended { job, status },
-        0x66 => Nodes { request, nodes: NodeRowsLayout },
-        0x67 => Jobs { request, jobs, last; requested: BoundedList<FixedArray<WireFormat>> },
+        0x66 => Nodes { request, nodes },
+        0x67 => Jobs { request, jobs, last },
         0x68 => Subtasks { request, subtasks, last },
         0x69 => Text { request, text: BoundedText<{ 1 << 20 }> },
         0x6a => Attached { request, id, resource_request: LengthPrefixed<WireFormat>, record, seq, state },
@@ -271,7 +271,7 @@ layouts! { WireFormat;
         0x7a => NextRuns { request, runs: AccountingRowsLayout },
         0x7b => Priorities { request, weights, jobs },
         0x7c => Starts { request, starts },
-        0x7d => Details { request, jobs, next; held, numbers, limits_ms, held_nodes },
+        0x7d => Details { request, jobs, next },
         0x7e => ClusterInfo { request, setup },
         0x7f => Task { request, task },
         0xe8 => Definitions { request, definitions },
@@ -281,15 +281,13 @@ layouts! { WireFormat;
     struct FailoverMemberRow {
         name: BoundedText<64>, is_leader, is_lost, last_record, records_behind, lag_ms, version: BoundedText<64>, has_other_settings, host,
     }
-    struct HeadHostStatus { state_percent, accounting_percent, backup_s, clock_ahead_s: crate::codec::NotEncoded }
+    struct HeadHostStatus { state_percent, accounting_percent, backup_s, clock_ahead_s }
     struct EncodedRecord { kind, payload }
     struct NodeRow {
         number, name: NodeName, state, reason: ReasonText, address: AddressText, fingerprint: FingerprintText, cores, cores_used,
         ranks, memory_bytes, done, heartbeats, silent_ms, load_centi, speed_permille, enforced, resources,
-        resources_used, added: crate::codec::NotEncoded,
-    }
-    struct NodeRowAdditions {
-        memory_used_bytes, threads_per_core, weight, shown_state, is_reboot_pending, memory_free_bytes: crate::codec::NotEncoded,
+        resources_used,
+        memory_used_bytes, threads_per_core, weight, shown_state, is_reboot_pending, memory_free_bytes,
     }
     enum NodeState: u8, "node state" {
         1 => Up, 2 => Draining, 3 => Drained, 4 => Suspect, 5 => Lost, 6 => Requested, 7 => OnDemand, 8 => Down,
@@ -297,7 +295,7 @@ layouts! { WireFormat;
     }
     struct JobRow {
         id, uuid, name: BoundedText<4096>, uid, state, reason: ReasonText, status, ranks, cores, nodes, subtasks,
-        subtasks_done, cells, cells_done, ran_ms, left_ms, requested: crate::codec::NotEncoded,
+        subtasks_done, cells, cells_done, ran_ms, left_ms, requested: FixedArray<WireFormat>,
     }
     struct SubtaskRow {
         subtask, state: StateText, cells, cells_done, attempt, rank, node: NodeName, ran_ms, left_ms,
@@ -305,14 +303,14 @@ layouts! { WireFormat;
     struct QueueRow { name: LabelLayout, nodes: NodeNames, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms }
     struct SiteStatus {
         features, qos, licenses, reservations, queue_gpus, share_gpu_ms;
-        queue_rules, share_budgets, reservation_rules, schedules_tmp, tmp_disks,
+        queue_rules, share_budgets, schedules_tmp, tmp_disks,
     }
     struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights, state, has_whole_nodes, nodes_max, access }
     struct QueueAccessRow { users, accounts, qos }
     struct BudgetRow { gpu_budget, period, used }
     struct QosRow { name: LabelLayout, priority, time_max_ms, limits, jobs, cores, gpus }
     struct LicenseRow { name: LabelLayout, total, used }
-    struct ReservationRow { name: LabelLayout, nodes: NodeNames, from_ms, until_ms, users, accounts: BoundedList<LabelLayout>, jobs, rules: crate::codec::NotEncoded }
+    struct ReservationRow { name: LabelLayout, nodes: NodeNames, from_ms, until_ms, users, accounts: BoundedList<LabelLayout>, jobs, rules }
     struct ReservationRules { cores, repeat, is_magnetic }
     struct ShareRow { account: LabelLayout, parent: LabelLayout, user, shares, recent_ms, total_ms, budget }
 }
@@ -333,32 +331,6 @@ layout!(WireFormat: CancelOutcome, 2,
     [5, 0] => CancelOutcome::UnknownJob,
     _ => return Err(DecodeError::Unknown("answer to a cancel")),
 }));
-
-/// Layout of a list of nodes at the end of a body. The added fields follow the list if any row has some, and the free
-/// memory follows those.
-struct NodeRowsLayout;
-layout!(NodeRowsLayout: Vec<NodeRow>, 4,
-|rows, w| {
-    WireFormat::put(rows, w);
-    if rows.iter().any(|row| row.added != NodeRowAdditions::default()) {
-        rows.iter().for_each(|row| WireFormat::put(&row.added, w));
-    }
-    if rows.iter().any(|row| row.added.memory_free_bytes > 0) {
-        rows.iter().for_each(|row| WireFormat::put(&row.added.memory_free_bytes, w));
-    }
-},
-|r| {
-    let mut rows: Vec<NodeRow> = WireFormat::get(r)?;
-    if !r.rest().is_empty() {
-        rows.iter_mut().try_for_each(|row| WireFormat::get(r).map(|added| row.added = added))?;
-    }
-    if !r.rest().is_empty() {
-        for row in &mut rows {
-            row.added.memory_free_bytes = WireFormat::get(r)?;
-        }
-    }
-    Ok(rows)
-});
 
 /// Layout of a list of [`AccountingRow`]s at the end of a body. The added fields follow the list if any row has some.
 struct AccountingRowsLayout;

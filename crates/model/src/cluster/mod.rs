@@ -3,7 +3,7 @@
 //!
 //! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE_KINDS`],
 //! [`node::TO_NODE_KINDS`], [`client::FROM_CLIENT_KINDS`], [`client::TO_CLIENT_KINDS`], [`peer::FROM_PEER_KINDS`] and [`peer::TO_PEER_KINDS`] list
-//! the kinds each side may send, with their longest bodies. Both sides send [`crate::PROTOCOL_VERSIONS`] in dc-link's
+//! the kinds each side may send, with their longest bodies. Both sides send [`crate::PROTOCOL`] in dc-link's
 //! greeting. `layouts.rs` defines the encoding of all bodies.
 
 mod cancel_outcome;
@@ -44,7 +44,7 @@ pub use position::SchedulerPosition;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
 pub use query::job_state::JobState;
 pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
-pub use query::rows::{JobRow, NodeRow, NodeRowAdditions, NodeState, SubtaskRow};
+pub use query::rows::{JobRow, NodeRow, NodeState, SubtaskRow};
 pub use query::site::{
     BudgetRow, LicenseRow, QosRow, QueueAccessRow, QueueRulesRow, ReservationRow, ReservationRules,
     SiteStatus,

@@ -145,7 +145,7 @@ pub enum FromNode {
         attempts: Vec<HeldAttempt>,
     },
     InventoryComplete,
-    /// Asks for [`ToNode::Jobs`]. Only a node that admits ssh logins sends it. Since version 7.
+    /// Asks for [`ToNode::Jobs`]. Only a node that admits ssh logins sends it.
     ListJobs {
         number: u64,
     },
@@ -179,7 +179,7 @@ pub enum FromNode {
         job: JobUuid,
         /// Whether [`ToNode::Close`] asked for it.
         asked: bool,
-        /// The job's directory never had a starter: dcd died while opening the job. Since version 7.
+        /// The job's directory never had a starter: dcd died while opening the job.
         is_unused: bool,
     },
     /// The node could not open the job.
@@ -193,11 +193,11 @@ pub enum FromNode {
     Unhealthy {
         reason: String,
     },
-    /// The node cannot follow [`ToNode::Reboot`]. Since version 7.
+    /// The node cannot follow [`ToNode::Reboot`].
     RebootFailed {
         reason: String,
     },
-    /// No check fails. Since version 7.
+    /// No check fails.
     ChecksPassed {
         /// The node's setting of that name.
         health_resume: bool,
@@ -231,7 +231,7 @@ pub enum ToNode {
     Position(SchedulerPosition),
     /// The job was preempted: its next launches need the checkpoints that other nodes have.
     FetchCheckpoints { job: JobUuid },
-    /// The node passes its copies of checkpoints on, and runs its reboot program. Since version 7.
+    /// The node passes its copies of checkpoints on, and runs its reboot program.
     Reboot,
     /// [`ToNode::Reboot`] for a node that may have had this order already. The program does not run a second time.
     RepeatedReboot,
@@ -260,7 +260,7 @@ pub enum ToNode {
         /// Whether to remove the job's directory on this node too.
         remove: bool,
         /// The directory stays only for a while, so the node reports it whenever it registers: the order to remove it may
-        /// be lost with a connection or a scheduler. Since version 8.
+        /// be lost with a connection or a scheduler.
         is_removed_later: bool,
     },
     /// All nodes of the cluster, including this one: sent after [`ToNode::Welcome`], and when they change.

@@ -20,10 +20,9 @@ pub struct JobOnNode {
     pub mem_bytes: u64,
     /// `None` for a job that is no script.
     pub script_memory: Option<ScriptMemory>,
-    /// The value of `SLURM_JOB_ID`; 0 if the scheduler is of version 7. It is sent in [`NodeJobList::job_numbers`].
+    /// The value of `SLURM_JOB_ID`.
     pub number: u64,
     /// The addresses of the job's nodes, beginning with its script's; empty if the user has no other job on this node.
-    /// They are sent in [`NodeJobList::job_addresses`].
     pub addresses: Vec<String>,
 }
 
@@ -39,10 +38,6 @@ pub struct NodeJobList {
     pub is_complete: bool,
     /// In the order of their starts.
     pub jobs: Vec<JobOnNode>,
-    /// [`JobOnNode::number`] of each job, or nothing. Since version 8.
-    pub job_numbers: Vec<u64>,
-    /// The bytes of the node's memory that each job has booked. Since version 8.
+    /// The bytes of the node's memory that each job has booked.
     pub bookings: Vec<(crate::JobUuid, u64)>,
-    /// [`JobOnNode::addresses`] of each job, or nothing. Since version 8.
-    pub job_addresses: Vec<Vec<String>>,
 }

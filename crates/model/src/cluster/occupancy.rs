@@ -1,6 +1,6 @@
 //! A job's *occupancy* of a node lasts from before its prolog until after its epilog. Each run of a script or of an
 //! array's task has one on each of its nodes, whether or not anything is launched there; so has any other job, from its
-//! first launch on a node until it has no core there. Jobs inside an allocation have none of their own. Since version 7.
+//! first launch on a node until it has no core there. Jobs inside an allocation have none of their own.
 //!
 //! Only a node that sends [`OccupancyReport::List`] after its welcome gets orders for occupancies. It keeps them on its
 //! disk, and the scheduler journals none. docs/design/occupancy-states.md has the tables.

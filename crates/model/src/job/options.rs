@@ -155,29 +155,6 @@ impl JobOptions {
         !self.rebalance_neighbours.is_empty()
     }
 
-    /// The option of this job, if any, that a scheduler or node before protocol 8 could not obey.
-    #[must_use]
-    pub fn option_of_version_8(&self) -> Option<&'static str> {
-        if self.is_torch {
-            return Some("--mpi=torch");
-        }
-        if self.has_kept_rows {
-            return Some("--rerun");
-        }
-        if self.streams.file_patterns().any(|pattern| pattern.has_column()) {
-            return Some("a column in a file name");
-        }
-        if let Some(files) = &self.node.restart_files {
-            if files.done_pattern.is_some() {
-                return Some("--checkpoint-done");
-            }
-            if files.tests_restart {
-                return Some("--test-restart");
-            }
-        }
-        self.failure.stall_s.map(|_| "--stall")
-    }
-
     /// Whether the job's blocks or their ranks change while it runs.
     #[must_use]
     pub fn balances_itself(&self) -> bool {

@@ -21,8 +21,6 @@ pub struct MpiFence {
     /// How many nodes take part.
     pub nodes: u32,
     pub bytes: Vec<u8>,
-    /// Set in a node's contribution; a scheduler of protocol 7 sends the reply in chunks only then.
-    pub accepts_chunks: bool,
     /// In a chunk: how many bytes of the reply precede it, and how many follow.
     pub bytes_before: u32,
     pub bytes_after: u32,
@@ -37,6 +35,6 @@ impl MpiFence {
 
     #[must_use]
     pub fn unchunked(id: MpiFenceId, nodes: u32, bytes: Vec<u8>) -> Self {
-        Self { id, nodes, bytes, accepts_chunks: false, bytes_before: 0, bytes_after: 0 }
+        Self { id, nodes, bytes, bytes_before: 0, bytes_after: 0 }
     }
 }

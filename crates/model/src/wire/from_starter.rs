@@ -7,12 +7,6 @@ use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout};
 use crate::usage::{UsageSample, UsageTotals};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
-pub(super) const SILENCES_KIND: u8 = 0x79;
-pub(super) const STACKS_KIND: u8 = 0x7a;
-pub(super) const STOPPED_BY_SIGNAL_KIND: u8 = 0x7b;
-pub(super) const SIGNAL_DELIVERED_KIND: u8 = 0x7c;
-pub(super) const OUTPUT_CLOCK_KIND: u8 = 0x7d;
-
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct AttemptUsage {
@@ -30,7 +24,7 @@ pub struct AttemptUsage {
     /// What the attempt has left behind. Set only if that decides whether it is restarted.
     pub footprint: FileFootprint,
     /// The usage of all the attempt's processes. Its `peak_bytes` is that of the starter's ranks together. Left at 0
-    /// for a rank that ended at once. Since version 7.
+    /// for a rank that ended at once.
     pub measured: UsageTotals,
 }
 
@@ -150,21 +144,21 @@ pub enum FromStarter {
         attempt: Attempt,
         has_checkpoint: bool,
     },
-    /// The work of this node's ranks, repeated while a job with `--rebalance` runs. Since version 7.
+    /// The work of this node's ranks, repeated while a job with `--rebalance` runs.
     Work {
         attempt: Attempt,
         ranks: Vec<RankWork>,
     },
     /// Repeated while ranks run, if [`super::StarterHost::reports_usage`] is set.
     Usage(UsageSample),
-    /// Repeated while ranks are silent, if [`super::StarterHost::silence_look_ms`] is set. Since version 8.
+    /// Repeated while ranks are silent, if [`super::StarterHost::silence_look_ms`] is set.
     Silences(Vec<SilenceReport>),
     /// Answers [`super::SilenceOrder::TakeStacks`].
     Stacks {
         ranks: WatchedRanks,
         stacks: NodeStacks,
     },
-    /// A process has not ended after SIGKILL. Repeated each second while that lasts, for dcd alone. Since version 7.
+    /// A process has not ended after SIGKILL. Repeated each second while that lasts, for dcd alone.
     Unkillable {
         /// Names the process and its job.
         text: String,
@@ -178,16 +172,16 @@ pub enum FromStarter {
         age_ns: u64,
     },
     /// Ranks were sent a user's SIGSTOP, and no SIGCONT since. It follows the state, because the scheduler does not
-    /// store delivered signals. Since version 8.
+    /// store delivered signals.
     StoppedBySignal {
         /// The one attempt that the signal was for; `None`: all.
         only: Option<(SubtaskId, Attempt)>,
     },
-    /// Answers a [`super::ToStarter::Signal`] that has a number. Since version 8.
+    /// Answers a [`super::ToStarter::Signal`] that has a number.
     SignalDelivered {
         number: u64,
     },
-    /// Answers [`super::ToStarter::ReadOutputClock`]. Since version 8.
+    /// Answers [`super::ToStarter::ReadOutputClock`].
     OutputClock {
         /// In ns since 1970; 0 if the clock cannot be read.
         now_ns: u64,
@@ -218,21 +212,6 @@ impl FromStarter {
             usage.age_ns = usage.age_ns.saturating_add(ns);
         }
         self
-    }
-
-    /// Whether an encoded message is one that a peer before version 8 cannot read.
-    #[must_use]
-    pub fn is_frame_of_version_8(frame: &[u8]) -> bool {
-        matches!(
-            frame.get(size_of::<u32>()),
-            Some(
-                &(SILENCES_KIND
-                    | STACKS_KIND
-                    | STOPPED_BY_SIGNAL_KIND
-                    | SIGNAL_DELIVERED_KIND
-                    | OUTPUT_CLOCK_KIND)
-            )
-        )
     }
 
     /// Appends the message to `out` as a frame.

@@ -1,8 +1,5 @@
 //! The wire encoding of messages to and from a starter. Nothing that is stored uses these layouts.
 
-use super::from_starter::{
-    OUTPUT_CLOCK_KIND, SIGNAL_DELIVERED_KIND, SILENCES_KIND, STACKS_KIND, STOPPED_BY_SIGNAL_KIND,
-};
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
     HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, NodeStacks, OpenMpSetup,
@@ -15,7 +12,7 @@ use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, 
 use crate::job::{NodeOptions, StdinSource, take_broadcast_dir};
 use crate::lease::{LeaseExpiryAction, LeaseTerms};
 use crate::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
-use crate::{GridBlock, Outcome, PROTOCOL_VERSIONS, ProtocolVersions, ResultMeta, layout, layouts};
+use crate::{GridBlock, Outcome, PROTOCOL, ResultMeta, layout, layouts};
 
 /// The encoding of messages. Private to this crate, so that no file format of another crate can depend on it.
 pub(crate) struct WireFormat;
@@ -24,14 +21,6 @@ impl ByteFormat for WireFormat {}
 
 const STARTER_HELLO_KIND: u8 = StarterHello::KIND;
 const STARTER_STATE_KIND: u8 = StarterState::KIND;
-
-// The protocol has a third flag, for the memory of scripts.
-crate::layout!(WireFormat: EnforcedLimits, 3,
-|&EnforcedLimits { cores, memory }, w| [cores, memory, memory].into_iter().for_each(|flag| w.u8(flag.into())),
-|r| {
-    let [cores, memory, _] = [r.u8()?, r.u8()?, r.u8()?].map(|flag| flag != 0);
-    Ok(EnforcedLimits { cores, memory })
-});
 
 layouts! { WireFormat;
     enum ToStarter: u8, "message" {
@@ -65,6 +54,7 @@ layouts! { WireFormat;
         0x3d => Silence { ranks, order },
         0x3f => Task(order),
     }
+    struct EnforcedLimits { cores, memory }
     struct TaskOrder { subtask, attempt, time_limit_s, is_suspended, has_killed_step }
     struct WatchedRanks { subtask, attempt }
     enum SilenceOrder: u8, "order" { 0 => Say { text: LossyText, is_detached }, 1 => TakeStacks, 2 => Stall(order) }
@@ -78,7 +68,7 @@ layouts! { WireFormat;
     struct StarterPlacement { job, host, node, ranks_max }
     struct StarterHost {
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
-        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
+        is_script, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
         throttled_tasks, container_runtime, silence_look_ms, outer_job,
     }
     struct ScriptMemory { script, task_key, bytes }
@@ -92,10 +82,9 @@ layouts! { WireFormat;
     enum StarterConnectionKind: u8, "kind of connection" { 1 => Control, 2 => Output { received }, 3 => Data, 4 => ExecSession, 5 => TaskExecSession { task } }
     struct OutputPosition { starter_incarnation, offset }
     struct MpiFenceId { attempt, group, number }
-    struct MpiFence { id, nodes, bytes; accepts_chunks, bytes_before, bytes_after }
+    struct MpiFence { id, nodes, bytes, bytes_before, bytes_after }
     struct LeaseTerms { on_expiry, outage_max_ns }
     enum LeaseExpiryAction: u8, "rule for a lease's end" { 0 => Kill, 1 => Pause, 2 => Run }
-    struct ProtocolVersions { newest, oldest }
 }
 
 layouts! { WireFormat;
@@ -120,11 +109,11 @@ layouts! { WireFormat;
         0x6b => Saved { subtask, attempt, has_checkpoint },
         0x6d => Work { attempt, ranks },
         0x6e => Usage(sample),
-        SILENCES_KIND => Silences(reports),
-        STACKS_KIND => Stacks { ranks, stacks },
-        STOPPED_BY_SIGNAL_KIND => StoppedBySignal { only },
-        SIGNAL_DELIVERED_KIND => SignalDelivered { number },
-        OUTPUT_CLOCK_KIND => OutputClock { now_ns },
+        0x79 => Silences(reports),
+        0x7a => Stacks { ranks, stacks },
+        0x7b => StoppedBySignal { only },
+        0x7c => SignalDelivered { number },
+        0x7d => OutputClock { now_ns },
     }
     struct SilenceReport { ranks, state, silent_ms }
     enum WatchedState: u8, "state of ranks" { 0 => Running, 1 => Stopped, 2 => Ended }
@@ -135,6 +124,7 @@ layouts! { WireFormat;
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }
+    enum FileFootprint: u8, "footprint" { 0 => MayHaveWritten, 1 => NoFiles, 2 => UsesCheckpoints, 4 => OnlyOutput }
     struct ResultMeta { len, crc }
     struct AttemptUsage { ; cpu_us | peak_bytes | checkpointed_ns, age_ns | paused_ns, worked_ns, footprint, measured }
     struct UsageSample { script, interval_ms, usage }
@@ -143,7 +133,7 @@ layouts! { WireFormat;
     struct CurrentUsage { cores_milli, gpus_milli, read_bytes_per_s, written_bytes_per_s, mem_bytes, gpu_bytes }
     struct StarterState if has_valid_sequence_numbers else "number of a report" {
         starter_incarnation, pid, job, is_lease_expired, acked_seq, next_seq, attempts;
-        is_script: LenientFlagLayout, is_step: LenientFlagLayout,
+        is_script, is_step,
     }
     struct StarterAttempt { subtask, attempt, rank, cpus, devices, phase, from }
     enum StarterAttemptPhase: u8, "phase of an attempt" { 0 => Waiting, 1 => Running, 2 => Ended }
@@ -154,14 +144,8 @@ fn has_valid_sequence_numbers(state: &StarterState) -> bool {
     state.acked_seq < state.next_seq
 }
 
-/// Layout of a value prefixed with the sender's protocol versions.
+/// Layout of a value prefixed with the sender's protocol.
 struct VersionPrefixedLayout;
-
-/// The newest protocol version that the sender of a `Hello` or `State` frame knows; 0 for a truncated body.
-#[must_use]
-pub fn sender_version(body: &[u8]) -> u16 {
-    <WireFormat as ByteLayout<ProtocolVersions>>::get(&mut ByteReader::new(body)).map_or(0, |it| it.newest)
-}
 
 impl<T> ByteLayout<T> for VersionPrefixedLayout
 where
@@ -170,31 +154,20 @@ where
     const BYTES_MIN: usize = 4;
 
     fn put(value: &T, w: &mut ByteWriter) {
-        <WireFormat as ByteLayout<ProtocolVersions>>::put(&PROTOCOL_VERSIONS, w);
+        // The range of protocols that an earlier release expects here lets it name the cause of its refusal.
+        w.u16(PROTOCOL);
+        w.u16(PROTOCOL);
         WireFormat::put(value, w);
     }
 
     fn get(r: &mut ByteReader<'_>) -> Result<T, DecodeError> {
-        let theirs = <WireFormat as ByteLayout<ProtocolVersions>>::get(r)?;
-        if PROTOCOL_VERSIONS.is_compatible_with(theirs) {
+        if [r.u16()?, r.u16()?] == [PROTOCOL; 2] {
             WireFormat::get(r)
         } else {
             Err(DecodeError::Unknown("version"))
         }
     }
 }
-
-// An unknown footprint from a later release is read as "may have written".
-layout!(WireFormat: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
-    1 => FileFootprint::NoFiles,
-    2 => FileFootprint::UsesCheckpoints,
-    4 => FileFootprint::OnlyOutput,
-    _ => FileFootprint::MayHaveWritten,
-}));
-
-/// Layout of an appended flag: any byte other than 1 is read as false.
-struct LenientFlagLayout;
-layout!(LenientFlagLayout: bool, 1, |flag, w| WireFormat::put(flag, w), |r| Ok(r.u8()? == 1));
 
 /// Layout of the report inside `Numbered`. Such a report contains no further report, so nesting is bounded.
 struct NumberedReportLayout;

@@ -93,7 +93,7 @@ pub struct StarterHost {
     pub container_runtime: Vec<u8>,
     /// How often the starter looks for signs of life; 0 if nobody reads [`super::FromStarter::Silences`].
     pub silence_look_ms: u32,
-    /// The script in which the job runs. Since version 8.
+    /// The script in which the job runs.
     pub outer_job: Option<crate::JobUuid>,
 }
 

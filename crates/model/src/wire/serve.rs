@@ -20,7 +20,7 @@ pub enum StarterConnectionKind {
     Data,
     /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command.
     ExecSession,
-    /// The same for one task of an array. Since version 8.
+    /// The same for one task of an array.
     TaskExecSession { task: SubtaskId },
 }
 

@@ -166,7 +166,7 @@ pub enum ToStarter {
         /// Whether the ranks are asked for a checkpoint too.
         wants_checkpoint: bool,
         /// If this is not 0, the signal is ignored unless its number is the highest so far, and
-        /// [`super::FromStarter::SignalDelivered`] answers. Since version 8.
+        /// [`super::FromStarter::SignalDelivered`] answers.
         number: u64,
     },
     /// Every node of a gang has sent its [`crate::wire::MpiFence`] of this number. Carries all contributions, or their
@@ -225,17 +225,17 @@ pub enum ToStarter {
     Suspend {
         is_suspended: bool,
     },
-    /// Sets what one task of an array has for itself. Since version 8.
+    /// Sets what one task of an array has for itself.
     Task(TaskOrder),
-    /// Follows from [`super::FromStarter::Silences`]. Since version 8.
+    /// Follows from [`super::FromStarter::Silences`].
     Silence {
         ranks: WatchedRanks,
         order: SilenceOrder,
     },
     /// Asks for the time of the job's start by the clock of the shared output files that this launch will open. It
-    /// launches nothing; [`super::FromStarter::OutputClock`] answers. Since version 8.
+    /// launches nothing; [`super::FromStarter::OutputClock`] answers.
     ReadOutputClock(Box<AttemptLaunch>),
-    /// Replaces [`StreamPlan::since_ns`] before the first launch. Since version 8.
+    /// Replaces [`StreamPlan::since_ns`] before the first launch.
     OutputSince {
         since_ns: u64,
     },
@@ -250,17 +250,6 @@ impl StarterHello {
 }
 
 impl ToStarter {
-    /// Whether a starter or dcd of this version can read the message.
-    #[must_use]
-    pub fn is_supported_by(&self, version: u16) -> bool {
-        match self {
-            Self::Silence { .. } | Self::Task(_) | Self::ReadOutputClock(_) | Self::OutputSince { .. } => {
-                version >= crate::VERSION_8
-            }
-            _ => true,
-        }
-    }
-
     /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
         write_frame(out, WireFormat::tag(self), |w| WireFormat::put_fields(self, w));

@@ -23,7 +23,7 @@ fn endpoint() -> TlsEndpoint {
 }
 
 fn settings() -> LinkSettings {
-    LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&[]).unwrap()))
+    LinkSettings::new(Arc::new(FrameRules::new(&[]).unwrap()))
 }
 
 fn name(text: &str) -> PeerName {

@@ -3,7 +3,6 @@
 use super::{LinkError, NotLeaderReason};
 use crate::frames::{FrameError, FrameHeader, FrameSender, check_body_length};
 use crate::join::{JOIN_ANSWER_BYTES_MAX, JOIN_REQUEST_BYTES_MAX};
-use dc_model::ProtocolVersions;
 
 pub(super) const HELLO_FRAME: u8 = 0xf0;
 pub(super) const JOIN_FRAME: u8 = 0xf1;
@@ -47,10 +46,10 @@ pub(super) fn check_control_frame(
     check_body_length(head.kind, head.body_bytes, bytes_max)
 }
 
-/// The first frame of each side: its protocol versions and, for a scheduler, whether it leads.
+/// The first frame of each side: its protocol and, for a scheduler, whether it leads.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SessionGreeting {
-    pub versions: ProtocolVersions,
+    pub protocol: u16,
     /// A leading scheduler's epoch; else 0.
     pub epoch: u32,
     pub not_leader: Option<NotLeaderReason>,
@@ -59,28 +58,26 @@ pub(super) struct SessionGreeting {
 impl SessionGreeting {
     pub(super) fn write(self, out: &mut Vec<u8>) {
         out.extend_from_slice(GREETING_MAGIC);
-        out.extend_from_slice(&self.versions.newest.to_le_bytes());
-        out.extend_from_slice(&self.versions.oldest.to_le_bytes());
+        // An earlier release expects a range of protocols, by which it names the cause of its refusal.
+        out.extend_from_slice(&self.protocol.to_le_bytes().repeat(2));
         if self.epoch > 0 || self.not_leader.is_some() {
             out.extend_from_slice(&self.epoch.to_le_bytes());
             out.push(self.not_leader.map_or(0, |why| why as u8));
         }
     }
 
-    /// Decodes a greeting. Later versions may append fields; the first release has no `oldest`.
-    pub(super) fn read(body: &[u8], ours: ProtocolVersions) -> Result<Self, LinkError> {
+    pub(super) fn read(body: &[u8], ours: u16) -> Result<Self, LinkError> {
         let rest = body.strip_prefix(GREETING_MAGIC).ok_or(LinkError::Hello)?;
-        let (newest, rest) = rest.split_first_chunk::<2>().ok_or(LinkError::Hello)?;
-        let (oldest, rest) = rest.split_first_chunk::<2>().unwrap_or((newest, &[]));
-        let versions =
-            ProtocolVersions { newest: u16::from_le_bytes(*newest), oldest: u16::from_le_bytes(*oldest) };
-        if !ours.is_compatible_with(versions) {
-            return Err(LinkError::Version { ours: ours.newest, theirs: versions.newest });
+        let (protocol, rest) = rest.split_first_chunk::<2>().ok_or(LinkError::Hello)?;
+        let protocol = u16::from_le_bytes(*protocol);
+        if protocol != ours {
+            return Err(LinkError::Version { ours, theirs: protocol });
         }
+        let rest = rest.get(2..).ok_or(LinkError::Hello)?;
         let (epoch, rest) = rest.split_first_chunk::<4>().unwrap_or((&[0; 4], &[]));
         let not_leader = [NotLeaderReason::Standby, NotLeaderReason::NoQuorum]
             .into_iter()
             .find(|why| rest.first() == Some(&(*why as u8)));
-        Ok(Self { versions, epoch: u32::from_le_bytes(*epoch), not_leader })
+        Ok(Self { protocol, epoch: u32::from_le_bytes(*epoch), not_leader })
     }
 }

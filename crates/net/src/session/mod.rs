@@ -25,7 +25,6 @@ use crate::names::{PeerName, PeerRole};
 use crate::peers::TrustedPeer;
 use crate::tls::{KeyAdmission, TlsEndpoint};
 use control_frames::SessionGreeting;
-use dc_model::ProtocolVersions;
 use outbox::SessionSendQueue;
 use rustls::Connection;
 use std::io;
@@ -65,7 +64,7 @@ impl PeerIdentity {
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum LinkEvent<'a> {
-    /// The other side is authenticated and speaks a common version. The first event, sent once.
+    /// The other side is authenticated and speaks the same protocol. The first event, sent once.
     Up(&'a PeerIdentity),
     /// A frame that the rules allow. Its body is unchecked: the decoder must reject trailing bytes.
     Frame { kind: u8, body: &'a [u8] },
@@ -106,7 +105,7 @@ pub struct LinkSession {
     identity: Option<PeerIdentity>,
     joining: Option<PendingJoin>,
     own_fingerprint: Option<KeyFingerprint>,
-    peer_versions: Option<SessionGreeting>,
+    peer_greeting: Option<SessionGreeting>,
     inbox: FrameReader,
     outbox: SessionSendQueue,
     closing: SessionCloseState,
@@ -204,7 +203,7 @@ impl LinkSession {
     ) -> Self {
         let mut outbox = SessionSendQueue::new(settings.outbox_bytes_max.max(1 << 10));
         // The queue is empty, so it has room.
-        let hello = SessionGreeting { versions: settings.versions, epoch: settings.epoch, not_leader: None };
+        let hello = SessionGreeting { protocol: settings.protocol, epoch: settings.epoch, not_leader: None };
         let _ = outbox.push_frame(control_frames::HELLO_FRAME, |out| hello.write(out));
         Self {
             stage: if identity.is_some() {
@@ -217,7 +216,7 @@ impl LinkSession {
             identity,
             joining: None,
             own_fingerprint,
-            peer_versions: None,
+            peer_greeting: None,
             inbox: FrameReader::default(),
             outbox,
             closing: SessionCloseState::No,
@@ -238,22 +237,16 @@ impl LinkSession {
         self.identity.as_ref()
     }
 
-    /// The protocol versions that the other side speaks; `None` before it has greeted.
-    #[must_use]
-    pub fn peer_versions(&self) -> Option<ProtocolVersions> {
-        self.peer_versions.map(|hello| hello.versions)
-    }
-
     /// The epoch in a scheduler's greeting; 0 if it sent none.
     #[must_use]
     pub fn peer_epoch(&self) -> u32 {
-        self.peer_versions.map_or(0, |hello| hello.epoch)
+        self.peer_greeting.map_or(0, |hello| hello.epoch)
     }
 
     /// Makes a new session turn its peer away: it only sends that this scheduler is not the leader, with `text`.
     pub fn refuse_as_standby(&mut self, why: NotLeaderReason, text: &str) {
         self.outbox = SessionSendQueue::new(1 << 10);
-        let hello = SessionGreeting { versions: self.settings.versions, epoch: 0, not_leader: Some(why) };
+        let hello = SessionGreeting { protocol: self.settings.protocol, epoch: 0, not_leader: Some(why) };
         // The queue is empty, so it has room.
         let _ = self.outbox.push_frame(control_frames::HELLO_FRAME, |out| hello.write(out));
         self.queue_goodbye(text);

@@ -127,7 +127,7 @@ impl LinkSession {
 
     fn on_greeting(&mut self) -> Result<(), LinkError> {
         let Some(head) = self.checked_header()? else { return Ok(()) };
-        if let Some(why) = self.peer_versions.and_then(|hello| hello.not_leader) {
+        if let Some(why) = self.peer_greeting.and_then(|hello| hello.not_leader) {
             return match head.kind {
                 control_frames::BYE_FRAME if !head.is_complete => Ok(()),
                 control_frames::BYE_FRAME => {
@@ -142,8 +142,8 @@ impl LinkSession {
         if !head.is_complete {
             return Ok(());
         }
-        let hello = SessionGreeting::read(self.inbox.take(head), self.settings.versions)?;
-        self.peer_versions = Some(hello);
+        let hello = SessionGreeting::read(self.inbox.take(head), self.settings.protocol)?;
+        self.peer_greeting = Some(hello);
         if hello.not_leader.is_some() {
             // The standby's text follows.
             return self.on_greeting();

@@ -1,14 +1,13 @@
 //! The caller's settings for a session.
 
 use crate::frames::FrameRules;
-use dc_model::ProtocolVersions;
 use std::sync::Arc;
 
 /// Limits and timeouts of a session.
 #[derive(Clone, Debug)]
 pub struct LinkSettings {
-    /// Versions of the caller's messages.
-    pub versions: ProtocolVersions,
+    /// [`dc_model::PROTOCOL`], except in tests.
+    pub protocol: u16,
     /// Time from the start until both sides are authenticated and have greeted, in ns.
     pub handshake_timeout_ns: u64,
     /// The longest silence, and the longest time in which nothing can be sent, in ns.
@@ -24,9 +23,9 @@ pub struct LinkSettings {
 impl LinkSettings {
     /// Creates the defaults: 5 s for the handshake, 60 s of silence, and a 4 MiB send queue.
     #[must_use]
-    pub fn new(versions: ProtocolVersions, rules: Arc<FrameRules>) -> Self {
+    pub fn new(rules: Arc<FrameRules>) -> Self {
         Self {
-            versions,
+            protocol: dc_model::PROTOCOL,
             handshake_timeout_ns: 5_000_000_000,
             idle_timeout_ns: 60_000_000_000,
             outbox_bytes_max: 4 << 20,

@@ -2,7 +2,6 @@
 //! for each side.
 
 use crate::harness::*;
-use dc_model::ProtocolVersions;
 use dc_net::*;
 use proptest::prelude::*;
 use std::os::unix::net::UnixStream;
@@ -53,14 +52,14 @@ fn both_sides_authenticate_and_frames_arrive_in_order() {
 fn version_mismatch_error_names_both_versions() {
     let cluster = TestKeyCluster::new();
     let mut newer = settings();
-    newer.versions = ProtocolVersions { newest: 9, oldest: 8 };
+    newer.protocol = 10;
     let mut node = LinkSession::dial(&cluster.node, cluster.client_admission(), newer, 0, TODAY).unwrap();
     let mut scheduler = cluster.server();
     let _ = exchange_bytes(&mut node, &mut scheduler, 0);
     let error = scheduler.next_event().unwrap_err();
-    assert_eq!(error, LinkError::Version { ours: 7, theirs: 9 });
-    assert!(error.to_string().contains("version 7 of dc's protocol, and the other side version 9"));
-    assert_eq!(node.next_event().unwrap_err(), LinkError::Version { ours: 9, theirs: 7 });
+    assert_eq!(error, LinkError::Version { ours: 9, theirs: 10 });
+    assert!(error.to_string().contains("version 9 of dc's protocol, and the other side version 10"));
+    assert_eq!(node.next_event().unwrap_err(), LinkError::Version { ours: 10, theirs: 9 });
 }
 
 #[test]
@@ -70,10 +69,10 @@ fn session_requires_exactly_one_valid_greeting() {
         assert!(put_frame(&mut out, 0xf0, body));
         out
     };
-    let good = hello(b"dc\0\x01\x07\0\x07\0");
+    let good = hello(b"dc\0\x01\x09\0\x09\0");
     // The greeting of a later release, with more fields.
     let (mut a, _) = local_pair();
-    a.on_bytes(&hello(b"dc\0\x01\x08\0\x07\0 and more"), 0).unwrap();
+    a.on_bytes(&hello(b"dc\0\x01\x09\0\x09\0 and more"), 0).unwrap();
     assert!(a.is_up());
     let (mut a, _) = local_pair();
     a.on_bytes(&good, 0).unwrap();
@@ -86,9 +85,9 @@ fn session_requires_exactly_one_valid_greeting() {
         (hello(b"dc\0\x01\x07"), LinkError::Hello),
         (hello(b"dc\0\x02\x07\0"), LinkError::Hello),
         (hello(b""), LinkError::Hello),
-        (hello(b"dc\0\x01\x08\0\x08\0 and more"), LinkError::Version { ours: 7, theirs: 8 }),
+        (hello(b"dc\0\x01\x08\0\x07\0"), LinkError::Version { ours: 9, theirs: 8 }),
         // The greeting of the first release.
-        (hello(b"dc\0\x01\x01\0"), LinkError::Version { ours: 7, theirs: 1 }),
+        (hello(b"dc\0\x01\x01\0"), LinkError::Version { ours: 9, theirs: 1 }),
         (hello(&[0; 65]), FrameError::TooLong { kind: 0xf0, bytes: 65, bytes_max: 64 }.into()),
         (b"GET / HTTP/1.1\r\n\r\n".to_vec(), FrameError::Length(u32::from_le_bytes(*b"GET ")).into()),
         (vec![0; 5], FrameError::Length(0).into()),

@@ -42,8 +42,6 @@ pub struct StarterControlClient {
     cursor: Option<ReportCursor>,
     /// The highest report number received on this connection; `None` until the starter's state has arrived.
     seen_seq: Option<u64>,
-    /// The newest protocol version that the starter knows; 0 before the state is received.
-    version: u16,
     gpus: Option<GpuAccessController>,
 }
 
@@ -51,7 +49,7 @@ impl StarterControlClient {
     /// Connects to the starter of this directory. `cursor` says which of its reports were handled before.
     pub fn connect(dir: &Path, cursor: Option<ReportCursor>) -> Result<Self, StarterConnectError> {
         let connection = StarterConnection::connect(dir, &ToStarter::Open(StarterConnectionKind::Control))?;
-        Ok(Self { connection, cursor, seen_seq: None, version: 0, gpus: None })
+        Ok(Self { connection, cursor, seen_seq: None, gpus: None })
     }
 
     /// Wraps an existing connection, whose peer the caller has verified.
@@ -59,7 +57,7 @@ impl StarterControlClient {
     pub fn from_socket(socket: OwnedFd, cursor: Option<ReportCursor>) -> Self {
         let connection =
             StarterConnection::from_socket(socket, &ToStarter::Open(StarterConnectionKind::Control));
-        Self { connection, cursor, seen_seq: None, version: 0, gpus: None }
+        Self { connection, cursor, seen_seq: None, gpus: None }
     }
 
     /// Lets a GPU access controller track the launches and ends on this connection.
@@ -91,12 +89,6 @@ impl StarterControlClient {
         self.connection.unsent_bytes()
     }
 
-    /// The newest protocol version that the starter knows; 0 before its state is received.
-    #[must_use]
-    pub fn version(&self) -> u16 {
-        self.version
-    }
-
     /// Reads from the socket. To be called when it is readable, or closed by the starter.
     pub fn on_readable(&mut self) {
         self.connection.on_readable();
@@ -106,14 +98,11 @@ impl StarterControlClient {
         self.connection.on_writable();
     }
 
-    /// Queues a message, and sends as much as the socket accepts. Messages that an older starter does not know are not
-    /// sent.
+    /// Queues a message, and sends as much as the socket accepts.
     pub fn send(&mut self, message: &ToStarter) {
         let confined = self.gpus.as_mut().and_then(|gpus| gpus.on_command(message));
         let message = confined.as_ref().unwrap_or(message);
-        if message.is_supported_by(self.version) {
-            self.connection.send(message);
-        }
+        self.connection.send(message);
         self.connection.on_writable();
     }
 
@@ -129,12 +118,7 @@ impl StarterControlClient {
     pub fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect> {
         loop {
             let message = match self.connection.frames.next_frame() {
-                Ok(Some((kind, body))) => {
-                    if kind == StarterState::KIND {
-                        self.version = dc_model::wire::sender_version(body);
-                    }
-                    FromStarter::decode(kind, body)
-                }
+                Ok(Some((kind, body))) => FromStarter::decode(kind, body),
                 Ok(None) => {
                     return match self.connection.disconnect_reason() {
                         Some(reason) => Err(reason),

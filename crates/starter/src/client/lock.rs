@@ -88,7 +88,7 @@ pub(super) fn is_held_by_dead_process(dir: impl AsFd) -> io::Result<bool> {
     Ok(lock_holder(dir)?.is_some_and(only_closes_files))
 }
 
-/// The process that holds the lock. The starters of 0.4.0 lock the whole file, and are unknown.
+/// The process that holds the lock.
 fn lock_holder(dir: impl AsFd) -> io::Result<Option<Pid>> {
     let Some(file) = open_lock_file(dir)? else { return Ok(None) };
     let mut lock = whole_file_lock(libc::F_WRLCK);

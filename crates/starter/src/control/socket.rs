@@ -4,7 +4,7 @@
 use super::batching::SendBatching;
 use super::report_log::{AckOutOfRange, ReportLog};
 use dc_model::codec::DecodeError;
-use dc_model::wire::{FrameBuffer, FromStarter, StarterAttempt, StarterHello, StarterState, ToStarter};
+use dc_model::wire::{FrameBuffer, FromStarter, StarterAttempt, StarterState, ToStarter};
 use dc_model::{Attempt, SubtaskId};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, recv, send, sendmsg};
@@ -25,8 +25,6 @@ pub struct ControlSocket {
     ledger: ReportLog,
     /// A descriptor to pass along with the next bytes sent.
     fd_to_send: Option<OwnedFd>,
-    /// The newest protocol version of the client that sent the job.
-    client_version: u16,
     has_received_bye: bool,
 }
 
@@ -45,7 +43,6 @@ impl ControlSocket {
             scratch: vec![0; SOCKET_READ_BYTES].into_boxed_slice(),
             ledger: ReportLog::default(),
             fd_to_send: None,
-            client_version: 0,
             has_received_bye: false,
         }
     }
@@ -70,15 +67,7 @@ impl ControlSocket {
     /// When the bytes are not a valid message: nothing after them can be read.
     pub fn next_message(&mut self) -> Result<Option<ToStarter>, DecodeError> {
         let Some((kind, body)) = self.frames.next_frame()? else { return Ok(None) };
-        if kind == StarterHello::KIND {
-            self.client_version = dc_model::wire::sender_version(body);
-        }
         ToStarter::decode(kind, body).map(Some)
-    }
-
-    #[must_use]
-    pub fn client_version(&self) -> u16 {
-        self.client_version
     }
 
     pub fn on_bye(&mut self) {

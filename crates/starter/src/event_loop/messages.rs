@@ -286,14 +286,12 @@ impl Starter {
                     self.control.resend_unacked();
                     let is_suspended = matches!(&self.serve, Some(serve) if serve.is_suspended());
                     let is_stopped = self.table.is_frozen() && !self.table.is_empty() && !is_suspended;
-                    if self.control.client_version() >= dc_model::VERSION_8 {
-                        if is_stopped {
-                            self.control.send(&FromStarter::StoppedBySignal { only: None });
-                        }
-                        for entry in self.table.values().filter(|entry| entry.has_own_sigstop) {
-                            let only = Some((entry.launch.subtask, entry.launch.attempt));
-                            self.control.send(&FromStarter::StoppedBySignal { only });
-                        }
+                    if is_stopped {
+                        self.control.send(&FromStarter::StoppedBySignal { only: None });
+                    }
+                    for entry in self.table.values().filter(|entry| entry.has_own_sigstop) {
+                        let only = Some((entry.launch.subtask, entry.launch.attempt));
+                        self.control.send(&FromStarter::StoppedBySignal { only });
                     }
                     for entry in self.table.values() {
                         let Some(at) = entry.wants_input_at else { continue };

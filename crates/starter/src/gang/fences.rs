@@ -45,7 +45,7 @@ impl FenceContributions {
             None => 1,
         };
         let id = MpiFenceId { attempt, group, number };
-        let part = MpiFence { accepts_chunks: true, ..MpiFence::unchunked(id, nodes, bytes) };
+        let part = MpiFence::unchunked(id, nodes, bytes);
         self.pending.insert(
             group,
             PendingFence {

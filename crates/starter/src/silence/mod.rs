@@ -205,9 +205,8 @@ impl SilenceWatch {
         timers: &mut StarterTimers,
     ) {
         let reports = self.finish_look(result.findings);
-        // Reports must not pile up while dcd does not read, and an older dcd cannot read them.
-        let is_heard = !control.is_backed_up() && control.client_version() >= dc_model::VERSION_8;
-        if is_heard && !reports.is_empty() {
+        // Reports must not pile up while dcd does not read.
+        if !control.is_backed_up() && !reports.is_empty() {
             control.send(&FromStarter::Silences(reports));
         }
         self.next_look = None;

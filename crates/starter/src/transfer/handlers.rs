@@ -28,7 +28,7 @@ pub fn list_checkpoints(
         .into_iter()
         .map(|(subtask, all)| (subtask, oldest_and_newest(all.into_iter().collect())))
         .collect();
-    // The newest of every subtask first: an older dcd asks for more subtasks at once than fit.
+    // The newest of every subtask comes first, in case the list is cut.
     let newest = (0..LISTED_PER_SUBTASK_MAX).flat_map(|age| {
         found.iter().filter_map(move |(subtask, all)| Some((*subtask, *all.iter().nth_back(age)?)))
     });

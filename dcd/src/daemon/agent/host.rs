@@ -9,10 +9,6 @@ use std::fmt::Debug;
 /// The control connection to a starter. Dropping it closes it.
 pub trait StarterChannel: Debug {
     fn send(&mut self, message: &ToStarter);
-    /// Whether the starter answers a signal that has a number. One that has outlived an upgrade may not.
-    fn confirms_signals(&self) -> bool {
-        true
-    }
     /// Bytes that the starter has not read yet.
     fn waiting_bytes(&self) -> usize;
     /// Whether a message lies in the starter's socket.

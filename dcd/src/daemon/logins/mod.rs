@@ -158,16 +158,7 @@ impl LoginService {
 
     fn on_event(&mut self, event: LoginEvent) {
         match event {
-            LoginEvent::Listed(
-                NodeJobList { number, is_complete, mut jobs, job_numbers, job_addresses, .. },
-                host,
-            ) => {
-                for (job, job_number) in jobs.iter_mut().zip(job_numbers) {
-                    job.number = job_number;
-                }
-                for (job, addresses) in jobs.iter_mut().zip(job_addresses) {
-                    job.addresses = addresses;
-                }
+            LoginEvent::Listed(NodeJobList { number, is_complete, jobs, .. }, host) => {
                 let is_listed =
                     |old: &JobOnNode| jobs.iter().any(|it| JobRunKey::of(it) == JobRunKey::of(old));
                 self.jobs.retain(|old| !is_complete && !is_listed(old));

@@ -67,12 +67,9 @@ impl CopyStore {
         self.paired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that `node` has the same files as this stored copy. `node` is empty, and ignored, if the sender is of an
-    /// older release.
+    /// Records that `node` has the same files as this stored copy.
     pub fn record_other_holder(&self, job: JobUuid, copy: StoredCopy, node: &str) {
-        if !node.is_empty() {
-            self.paired().entry((job, node.to_owned())).or_default().insert(copy);
-        }
+        self.paired().entry((job, node.to_owned())).or_default().insert(copy);
     }
 
     /// Removes and returns the records of copies for which the other node with the same files has left the cluster.

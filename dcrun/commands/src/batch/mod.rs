@@ -168,13 +168,8 @@ pub fn submit_script(
         scheduler: if target.is_explicit { Some(target.display_address()) } else { None },
         config: dc_config::find_config_file(&user_dirs).map_err(ClusterError::from)?,
     };
-    let mut request = BatchRequest::new(
-        script,
-        cli.script.get(1..).unwrap_or_default(),
-        options,
-        (&nodes, connection.version()),
-        from,
-    )?;
+    let mut request =
+        BatchRequest::new(script, cli.script.get(1..).unwrap_or_default(), options, &nodes, from)?;
     check_overwrites(&request.record, files_of_script(cli, script))?;
     request.resource_request.tmp_bytes = tmp_bytes;
     let mut warnings = Vec::from_iter(request::save_by_warning(options));

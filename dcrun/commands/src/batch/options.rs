@@ -33,7 +33,7 @@ pub struct BatchOptions {
     #[arg(long, alias = "tasks-per-node", value_name = "COUNT")]
     pub ntasks_per_node: Option<String>,
     /// Time limit of the script and its jobs
-    #[arg(short, long, aliases = ["ti", "tim"], value_name = "TIME", allow_negative_numbers = true)]
+    #[arg(short, long, value_name = "TIME", allow_negative_numbers = true)]
     pub time: Option<String>,
     /// Start in a gap of at least this length; a job that can save continues later
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
@@ -149,7 +149,7 @@ pub struct BatchOptions {
     #[arg(short = 'H', long)]
     pub hold: bool,
     /// End as node-failed when the script's node is lost, instead of running it again
-    #[arg(long, alias = "no-", overrides_with = "requeue")]
+    #[arg(long, overrides_with = "requeue")]
     pub no_requeue: bool,
     /// Run the script again when its node is lost (the default), and allow that to move it too
     #[arg(long)]

@@ -7,13 +7,13 @@ use std::sync::Arc;
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 pub struct PolicyOptions {
     /// Only nodes with these features: a&b, a|b, (a|b)&c, [a|b]
-    #[arg(short = 'C', long, alias = "con", value_name = "FEATURES")]
+    #[arg(short = 'C', long, value_name = "FEATURES")]
     pub constraint: Option<String>,
     /// The quality of service
     #[arg(short = 'q', long, value_name = "QOS")]
     pub qos: Option<String>,
     /// Run on the nodes of this reservation
-    #[arg(long, alias = "res", value_name = "RESERVATION")]
+    #[arg(long, value_name = "RESERVATION")]
     pub reservation: Option<String>,
     /// Hold these licenses while it runs: matlab:2,ansys
     #[arg(short = 'L', long, value_name = "LICENSES")]

@@ -8,7 +8,7 @@ use super::shape::ScriptResources;
 use crate::{CliError, begin_time};
 use dc_cli::zone::local_now;
 use dc_model::cluster::{
-    AllocationRequest, Hold, JobAnnotations, NearnessRequest, NodeRequest, NodeRow, ResourceRequest, Waits,
+    AllocationRequest, Hold, JobAnnotations, NodeRequest, NodeRow, ResourceRequest, Waits,
 };
 use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
 use dc_model::syntax::pattern::FilePattern;
@@ -29,7 +29,7 @@ impl BatchRequest {
         script: &BatchScript,
         args: &[OsString],
         options: &BatchOptions,
-        (nodes, version): (&[NodeRow], u16),
+        nodes: &[NodeRow],
         mut from: record::SubmitContext,
     ) -> Result<Self, CliError> {
         let (scheduling, policy) =
@@ -60,9 +60,6 @@ impl BatchRequest {
             given => given,
         };
         set_restart_files(&mut record, options, &exports)?;
-        if let Some(text) = dcrun_run::cli::stall::needed_upgrade(&record.options, version) {
-            return Err(CliError::message(text));
-        }
         let container = options.container.resolve(None, &from.cwd)?;
         record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
@@ -81,14 +78,10 @@ impl BatchRequest {
             inputs = RunInputs { stdin, user, ..inputs };
         }
         let nearness = options.slurm_only.nearness;
-        if nearness != NearnessRequest::default() && version < dc_model::VERSION_8 {
-            let option = if nearness.is_contiguous { "--contiguous" } else { "--switches" };
-            return Err(CliError::message(format!("the scheduler must be upgraded for {option}")));
-        }
         let resource_request = ResourceRequest {
             detached: true,
             no_requeue: options.no_requeue,
-            allows_moves: version >= dc_model::VERSION_8 && (options.requeue || time_min_ns.is_some()),
+            allows_moves: options.requeue || time_min_ns.is_some(),
             nearness,
             no_kill: options.no_kill == Some(true),
             scheduling,

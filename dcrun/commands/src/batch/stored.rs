@@ -11,7 +11,7 @@ pub(crate) fn build_stored_job(
     text: Vec<u8>,
     options: &BatchOptions,
     vars: Vec<(OsString, OsString)>,
-    cluster: (&[NodeRow], u16),
+    nodes: &[NodeRow],
     target: &SchedulerTarget,
 ) -> Result<(ResourceRequest, Vec<u8>), CliError> {
     let script = BatchScript::parse("SHELL".to_owned(), text)?;
@@ -19,7 +19,7 @@ pub(crate) fn build_stored_job(
     let scheduler = if target.is_explicit { Some(target.display_address()) } else { None };
     let from = record::SubmitContext { cwd: std::env::current_dir()?, vars, scheduler, config };
     let BatchRequest { record, resource_request, .. } =
-        BatchRequest::new(&script, &[], options, cluster, from)?;
+        BatchRequest::new(&script, &[], options, nodes, from)?;
     dcrun_run::prepare::check_overwrites(&record, Default::default())?;
     Ok((resource_request, dc_spool::job::encode(&record)))
 }

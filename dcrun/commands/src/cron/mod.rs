@@ -172,15 +172,11 @@ impl DccronCli {
                 line.script,
                 &line.options,
                 line.vars,
-                (own.as_ref().unwrap_or(&nodes), connection.version()),
+                own.as_ref().unwrap_or(&nodes),
                 &target,
             );
             let (resource_request, record) =
                 made.map_err(|why| CliError::message(format!("line {}: {why}", line.entry.line)))?;
-            if resource_request.nice != 0 && connection.version() < dc_model::VERSION_8 {
-                let text = format!("line {}: the scheduler must be upgraded for --nice", line.entry.line);
-                return Err(CliError::message(text));
-            }
             Ok(CronEntry { resource_request, record, ..line.entry })
         });
         let table = CronTable { entries: entries.collect::<Result<_, CliError>>()?, text };

@@ -5,14 +5,10 @@ use dc_starter::restart_files::FileGlob;
 use nix::libc::{SIGKILL, SIGSTOP};
 use thiserror::Error;
 
-/// dcbatch and sbatch took these for `--checkpoint-files` before another option began with them.
-const CHECKPOINT_FILES_ABBREVIATIONS: [&str; 9] =
-    ["che", "chec", "check", "checkp", "checkpo", "checkpoi", "checkpoin", "checkpoint", "checkpoint-"];
-
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestartFileArgs {
     /// Take the program's own restart files as checkpoints; may be repeated
-    #[arg(long, aliases = CHECKPOINT_FILES_ABBREVIATIONS, value_name = "PATTERN", help_heading = "Failures")]
+    #[arg(long, value_name = "PATTERN", help_heading = "Failures")]
     pub checkpoint_files: Vec<String>,
 
     /// The file that the program writes last in each save

@@ -23,12 +23,6 @@ fn parse_seconds(given: &str) -> Result<u32, TimeSpecError> {
     Ok(time.as_secs().min(i32::MAX as u64) as u32)
 }
 
-/// The refusal of a job for a scheduler of this protocol version, if it lacks one of the job's options.
-pub fn needed_upgrade(options: &JobOptions, version: u16) -> Option<String> {
-    let option = options.option_of_version_8().filter(|_| version < dc_model::VERSION_8)?;
-    Some(format!("the scheduler must be upgraded for {option}"))
-}
-
 /// Warns if dc's requests to save come too often for `--stall`. A signal handler may answer them while its program hangs,
 /// and each save is a sign of life.
 pub fn hidden_hang_warning(options: &JobOptions) -> Option<String> {

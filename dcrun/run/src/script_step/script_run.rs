@@ -9,7 +9,7 @@ use dc_config::UserDirs;
 use dc_model::cluster::script_run::{DoneStep, ScriptRunState};
 use dc_model::cluster::{Change, FromClient};
 use dc_model::job::Array;
-use dc_model::{JobUuid, SubtaskId, VERSION_8, exit};
+use dc_model::{JobUuid, SubtaskId};
 use nix::sys::signal::Signal;
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -59,25 +59,13 @@ impl ScriptRun {
 
     /// Fetches the script's state, with its finished steps of this command.
     pub(crate) fn state(&self, command: Option<u64>) -> Result<ScriptRunState, ClusterError> {
-        self.ask(|connection| self.request_state(connection, command))
-    }
-
-    fn request_state(
-        &self,
-        connection: &mut SchedulerConnection,
-        command: Option<u64>,
-    ) -> Result<ScriptRunState, ClusterError> {
-        if connection.version() < VERSION_8 {
-            let text = "the scheduler must be upgraded for it".to_owned();
-            return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text });
-        }
-        connection.script_run(self.job, self.subtask, command)
+        self.ask(|connection| connection.script_run(self.job, self.subtask, command))
     }
 
     /// The time until the script's limit. Asks only once, and leaves this thread's signals blocked.
     pub(crate) fn time_left(&self) -> Option<Duration> {
         let mut connection = SchedulerConnection::connect(&self.target).ok()?;
-        let state = self.request_state(&mut connection, None).ok()?;
+        let state = connection.script_run(self.job, self.subtask, None).ok()?;
         connection.close();
         state.time_left_ns.map(Duration::from_nanos)
     }

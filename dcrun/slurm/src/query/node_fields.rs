@@ -126,7 +126,7 @@ impl SinfoNode {
 
     /// The suffix of the node's state, such as `*`, and the name of that flag.
     pub(crate) fn state_flag(&self) -> (&'static str, Option<&'static str>) {
-        let suffix = if self.row.added.is_reboot_pending { "@" } else { "" };
+        let suffix = if self.row.is_reboot_pending { "@" } else { "" };
         match self.row.state {
             NodeState::Up | NodeState::Down => (suffix, None),
             NodeState::Rebooting => ("^", Some("reboot_issued")),
@@ -141,7 +141,7 @@ impl SinfoNode {
     pub(crate) fn complete_state(&self) -> String {
         let mut parts = vec![self.base_state()];
         parts.extend(self.state_flag().1);
-        if self.row.added.is_reboot_pending {
+        if self.row.is_reboot_pending {
             parts.push("reboot_requested");
         }
         parts.join("+")
@@ -164,7 +164,7 @@ impl SinfoNode {
 
     /// `None` until the node has reported it, and while it is away.
     pub(crate) fn free_megabytes(&self) -> Option<u64> {
-        match self.row.added.memory_free_bytes {
+        match self.row.memory_free_bytes {
             0 => None,
             bytes => Some(bytes >> 20),
         }
@@ -334,7 +334,7 @@ pub(crate) const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
         it.common_value(|node| [SLURM_NODE_STATES[node.state_index()].0, node.state_flag().0].concat())
     }),
     field('u', "User", "USER", |_| "Unknown".to_owned()),
-    field('w', "Weight", "WEIGHT", |it| it.format_minimum(|row| row.added.weight.max(1).into())),
+    field('w', "Weight", "WEIGHT", |it| it.format_minimum(|row| row.weight.max(1).into())),
     field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:{}", it.format_cores(), it.format_threads())),
     field('A', "NodeAI", "NODES(A/I)", |it| it.format_counts(false)[..2].join("/")),
     field('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", |_| "UNLIMITED".to_owned()),
@@ -363,7 +363,7 @@ pub(crate) const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('X', "Sockets", "SOCKETS", |_| "1".to_owned()),
     field('Y', "Cores", "CORES", SinfoNodeGroup::format_cores),
     field('Z', "Threads", "THREADS", SinfoNodeGroup::format_threads),
-    field(' ', "AllocMem", "ALLOCMEM", |it| it.format_minimum(|row| row.added.memory_used_bytes >> 20)),
+    field(' ', "AllocMem", "ALLOCMEM", |it| it.format_minimum(|row| row.memory_used_bytes >> 20)),
     field(' ', "GresUsed", "GRES_USED", |it| it.common_value(SinfoNode::gres_used)),
     field(' ', "StateComplete", "STATECOMPLETE", |it| it.common_value(SinfoNode::complete_state)),
 ];

@@ -84,10 +84,3 @@ fn no_option_of_the_other_commands_is_mistaken() {
         command.debug_assert();
     }
 }
-
-#[test]
-fn sacct_keeps_the_released_abbreviation_of_delimiter() {
-    let command = sacct::SacctCli::command().infer_long_args(true);
-    let matches = command.try_get_matches_from(["sacct", "--d", ","]).unwrap();
-    assert_eq!(matches.get_one::<String>("delimiter").unwrap(), ",");
-}

@@ -40,8 +40,6 @@ pub(super) const SCRIPT_KERNEL: &str = "(script)";
 
 #[derive(Parser, Debug)]
 #[command(name = "sacct", about = "Lists past and present jobs of a dc cluster, as Slurm's sacct does")]
-// `--duplicates` would make this abbreviation ambiguous.
-#[command(mut_arg("delimiter", |arg| arg.alias("d")))]
 pub(crate) struct SacctCli {
     /// Jobs of these accounts
     #[arg(short = 'A', long, value_name = "ACCOUNTS")]

@@ -56,7 +56,7 @@ pub(super) fn print(
     let mut settings: Settings =
         FIXED_SETTINGS.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
     settings.extend(cluster_settings(setup));
-    settings.extend(setup.scheduler.into_iter().flat_map(scheduler_settings));
+    settings.extend(scheduler_settings(setup.scheduler));
     settings.extend(priority_settings(connection.priority_factors(&[])?.0));
     settings.extend(node_settings(&connection.listed_nodes()?));
     settings.push(("Licenses", format_licenses(&connection.site_policy()?.licenses)));

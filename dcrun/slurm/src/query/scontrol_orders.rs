@@ -89,7 +89,7 @@ pub(crate) fn nodes_to_update(
     };
     let has_reason = |row: &NodeRow| {
         matches!(row.state, NodeState::Draining | NodeState::Drained | NodeState::Down)
-            && !row.added.is_reboot_pending
+            && !row.is_reboot_pending
     };
     match rows
         .iter()

@@ -124,7 +124,7 @@ pub(crate) fn node_tres(row: &NodeRow) -> String {
 }
 
 pub(crate) fn node_tres_used(row: &NodeRow) -> String {
-    let memory = match row.added.memory_used_bytes {
+    let memory = match row.memory_used_bytes {
         _ if row.cores_used == 0 => return String::new(),
         bytes if bytes >> 20 == 0 => String::new(),
         bytes => format!(",mem={}", format_megabytes(bytes)),
@@ -145,7 +145,6 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
     let features = text_or(&node.features, NULL_TEXT);
     let name = &row.name;
     let cpus = row.cpus();
-    let added = row.added;
     let mut lines = vec![
         format!("NodeName={name} CoresPerSocket={}", row.cores),
         format!(
@@ -160,7 +159,7 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
         format!(
             "RealMemory={} AllocMem={} FreeMem={} Sockets=1 Boards=1",
             row.memory_bytes >> 20,
-            added.memory_used_bytes >> 20,
+            row.memory_used_bytes >> 20,
             format_free_memory(node.free_megabytes())
         ),
         format!(
@@ -168,7 +167,7 @@ pub(crate) fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> Sc
             node.complete_state().to_uppercase(),
             row.cpus_per_core(),
             node.tmp_bytes >> 20,
-            added.weight.max(1)
+            row.weight.max(1)
         ),
         format!("Partitions={}", partitions_of(node, partitions).join(",")),
         format!("CfgTRES={}", node_tres(row)),

@@ -116,10 +116,8 @@ fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
     let table = SlurmTable::parse(&cli.format, SSHARE_FIELDS)?;
     let uids = filter::parse_users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
     let (mut connection, setup) = cli.common.connect()?;
-    let mut all = connection.queues_and_shares()?.1;
-    if connection.version() >= dc_model::VERSION_8 {
-        all = with_new_users(all, &accounts::read_catalog(&mut connection, &[])?);
-    }
+    let shares = connection.queues_and_shares()?.1;
+    let all = with_new_users(shares, &accounts::read_catalog(&mut connection, &[])?);
     let mut rows = all.clone();
     rows.retain(|row| {
         let has_wanted_user = match (row.user, &uids) {

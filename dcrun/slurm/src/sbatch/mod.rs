@@ -258,12 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn released_abbreviations_keep_their_meaning() {
-        let it = options("#SBATCH --ch d --res r --ti 5\n").unwrap();
-        let given = [&it.chdir, &it.policy.reservation, &it.time].map(Option::as_deref);
-        assert_eq!(given, ["d", "r", "5"].map(Some));
-        let files = options("#SBATCH --check a --checkpoint b\n").unwrap().restart_files;
-        assert_eq!(files.checkpoint_files, ["a", "b"]);
+    fn dcs_own_options_make_no_abbreviation_of_slurm_ambiguous() {
+        assert_eq!(options("#SBATCH --ch d\n").unwrap().chdir.as_deref(), Some("d"));
     }
 
     #[test]

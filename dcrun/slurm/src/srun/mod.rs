@@ -84,9 +84,7 @@ fn run() -> Result<u8, CliError> {
     let own = number_in(&process_env, DC_JOB_ID_VARIABLE).filter(|_| dc_cli::slurm::is_in_dc_job());
     let Some(mut id) = explicit_job_id(&cli, &process_env)?.or(own) else {
         if process_env.var(ALLOCATION_VARIABLE).is_some() && process_env.var(DC_JOB_ID_VARIABLE).is_none() {
-            return Err(slurm_error(
-                "this script has no SLURM_JOB_ID: submit it again, to an upgraded scheduler",
-            ));
+            return Err(slurm_error("this script has no SLURM_JOB_ID: submit it again"));
         }
         let allocation = HeldAllocation::acquire(
             &split_off_job_options(&mut cli),

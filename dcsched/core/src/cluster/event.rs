@@ -28,8 +28,6 @@ pub struct NodeRegistration {
     /// The most memory that all ranks together may have, in bytes; 0 means all memory of the node's NUMA domains.
     pub memory_max_bytes: u64,
     pub devices: Vec<GresDevice>,
-    /// The node's dcd does not speak protocol 8, and so would ignore some options of a job.
-    pub is_outdated: bool,
 }
 
 /// A job as it is submitted.

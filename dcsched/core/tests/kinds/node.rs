@@ -62,7 +62,6 @@ pub fn registration(name: &str, now: Tick) -> ClusterEvent {
         speed_permille: 0,
         memory_max_bytes: 0,
         devices: Vec::new(),
-        is_outdated: false,
     }))
 }
 

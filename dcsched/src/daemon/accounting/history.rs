@@ -22,8 +22,6 @@ pub struct HistoryQuery {
     of: RunId,
     with_records: bool,
     pub(super) caller: Caller,
-    /// The caller's version of the protocol.
-    version: u16,
     /// The entries of the job and its tasks that the database may lack.
     pub(super) recent: Vec<Arc<AccountingEntry>>,
     current: CurrentUsage,
@@ -108,14 +106,13 @@ impl EntryBuilder<'_> {
         Some(history)
     }
 
-    pub fn history_query(&self, caller: Caller, version: u16, of: RunId, with_records: bool) -> HistoryQuery {
+    pub fn history_query(&self, caller: Caller, of: RunId, with_records: bool) -> HistoryQuery {
         let histories = &self.aux_state.histories;
         let unwritten = self.aux_state.ledger.unwritten_entries().iter();
         let mut query = HistoryQuery {
             of,
             with_records,
             caller,
-            version,
             recent: unwritten
                 .filter(|entry| entry.id == of.job.0 && is_entry_of(entry, of))
                 .cloned()
@@ -169,7 +166,7 @@ impl HistoryQuery {
         self,
         reader: &AccountingReader,
     ) -> Result<Option<Box<JobHistory>>, AccountingDbError> {
-        let Self { of, with_records, caller, version, current, own, whole, of_core, has_ended, .. } = self;
+        let Self { of, with_records, caller, current, own, whole, of_core, has_ended, .. } = self;
         let Some(mut entry) = reader.entries_of(of)?.into_iter().find(|entry| is_entry_of(entry, of)) else {
             return Ok(None);
         };
@@ -199,11 +196,6 @@ impl HistoryQuery {
         let mut records = None;
         if let Some(whole) = whole {
             request = ResourceRequest::from_bytes(&whole.request).ok().map(Box::new);
-            if version < dc_model::VERSION_8
-                && let Some(request) = &mut request
-            {
-                request.downgrade_to_version_7();
-            }
             if with_records && !whole.records.job_record.is_empty() {
                 records = Some(Box::new(match of.task {
                     Some(_) => {

@@ -206,16 +206,6 @@ impl Daemon {
         answers: &UpdateAnswers,
     ) -> Result<Reply, HandlerError> {
         let changes = change::check_changes(&mut self.core, &self.job_cache, caller, jobs, change, answers)?;
-        for (job, change) in &changes {
-            if change.tasks.is_some() && change.task_time_s.is_some() {
-                array_tasks::check_nodes_take_task_orders(
-                    &self.core,
-                    &self.links,
-                    *job,
-                    change.tasks.as_ref(),
-                )?;
-            }
-        }
         let mut lines = answers.warnings();
         for (job, mut change) in changes {
             let owner = self.core.jobs().get(job).map(|view| view.uid());

@@ -19,11 +19,6 @@ impl Daemon {
             error!(%job, "its record cannot be read any more");
             return;
         };
-        // Placement avoids outdated nodes, but a node may have got an older dcd since.
-        if let Some(option) = launch::option_unknown_to(self.links.version(node), &described.record) {
-            self.links.note_outdated_node(node, described.record.uuid, option);
-            return;
-        }
         let is_first = self.job_cache.record_starter_node(job, node);
         let place = self.links.starter_placement(&self.core, node, job);
         let Some(view) = self.core.jobs().get(job) else { return };
@@ -38,15 +33,7 @@ impl Daemon {
         {
             self.links.output_clocks.want(view.uuid());
         }
-        let open = launch::open_message(
-            &self.core,
-            &self.settings,
-            &view,
-            &described,
-            (node, self.links.version(node)),
-            is_first,
-            place,
-        );
+        let open = launch::open_message(&self.core, &self.settings, &view, &described, node, is_first, place);
         self.links.open_starter(&mut self.connections, node, job, view.uuid(), &open);
         // Subscribers must know the node before a decision names it.
         self.subscriptions.on_node_changed(node);
@@ -87,7 +74,6 @@ impl Daemon {
             &self.settings.name,
             &view,
             node,
-            self.links.version(node),
             record,
             &mut order,
         );

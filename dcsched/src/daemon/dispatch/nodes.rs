@@ -58,34 +58,21 @@ impl Daemon {
                 self.links.flush_starter_outbox(&mut self.connections, node, job);
             }
             FromNode::InventoryComplete => {
-                self.signal_delivery().on_jobs_listed(node)?;
+                self.signal_delivery().on_jobs_listed(node);
                 self.step_core(ClusterEvent::ListingComplete { node })?;
                 self.links.resend_stop_signals(&mut self.connections, &self.core, node);
             }
             FromNode::ListJobs { number } => {
                 let is_complete =
                     self.core.nodes().is_node_ready(node) && self.core.nodes().unreported_nodes().is_empty();
-                let jobs = self.core.nodes().jobs_on_node(node);
-                let mut job_numbers = Vec::new();
-                let mut job_addresses = Vec::new();
+                let mut jobs = self.core.nodes().jobs_on_node(node);
                 let mut bookings = Vec::new();
                 if number == dc_model::cluster::node_jobs::BOOKINGS_QUESTION {
                     bookings = self.core.nodes().memory_bookings(node);
-                } else if self.links.version(node) >= dc_model::VERSION_8 {
-                    job_numbers.extend(jobs.iter().map(|job| job.number));
-                    job_addresses = self.links.job_addresses(&self.core, node, &jobs);
+                } else {
+                    self.links.add_job_addresses(&self.core, node, &mut jobs);
                 }
-                self.send_to_node(
-                    node,
-                    &ToNode::Jobs(NodeJobList {
-                        number,
-                        is_complete,
-                        jobs,
-                        job_numbers,
-                        bookings,
-                        job_addresses,
-                    }),
-                );
+                self.send_to_node(node, &ToNode::Jobs(NodeJobList { number, is_complete, jobs, bookings }));
             }
             FromNode::Heartbeat {
                 number,
@@ -168,8 +155,7 @@ impl Daemon {
         let NodeRegisterMessage { incarnation, keys_digest, up_ns, .. } = register;
         let info = NodeConnectionInfo { name: register.name.clone(), incarnation, keys_digest };
         self.connections.mark_registering(connection, info);
-        let version = self.connections.protocol_version(connection);
-        let registration = registration::registration_for_core(&register, version);
+        let registration = registration::registration_for_core(&register);
         if let Some(duplicate) = self.core.nodes().duplicate_node(&registration, clock::now()) {
             let why = self.links.refuse_duplicate_node(
                 &self.connections,

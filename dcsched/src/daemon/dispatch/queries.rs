@@ -13,19 +13,8 @@ use crate::daemon::{Daemon, definitions};
 use dc_model::JobUuid;
 use dc_model::cluster::{PolicyRequest, SchedulerQuery, ToClient};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId, RunId};
+use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
 use std::time::Instant;
-
-/// Refuses the job number of an array's task. A command before protocol 8 would take it for a job that has ended, so
-/// that its scancel would leave the task running.
-fn refuse_task_numbers(core: &Cluster, numbers: &[u64]) -> Result<(), String> {
-    for &number in numbers {
-        if let Some(RunId { job, task: Some(index) }) = core.jobs().task_of_number(number) {
-            return Err(format!("this command is too old for the job number {number}: write {job}_{index}"));
-        }
-    }
-    Ok(())
-}
 
 impl Daemon {
     pub(in crate::daemon) fn node_listing(&self) -> NodeListing<'_> {
@@ -103,15 +92,11 @@ impl Daemon {
                 nodes: self.node_listing().eligible_rows(uid, &scheduling, &policy)?,
             },
             SchedulerQuery::Details(selection) => {
-                let version = self.connections.protocol_version(caller.connection);
-                if version < dc_model::VERSION_8 {
-                    refuse_task_numbers(&self.core, &selection.ids)?;
-                }
                 let own_node = self
                     .connections
                     .name_of_node_key(caller.connection)
                     .and_then(|name| self.core.nodes().node_by_name(name));
-                self.job_listing().job_details_page(caller, version, own_node, &selection)
+                self.job_listing().job_details_page(caller, own_node, &selection)
             }
             SchedulerQuery::Cores { node } => {
                 ToClient::Cores { request, cores: self.job_listing().node_core_usage(NodeId(node)) }
@@ -172,12 +157,11 @@ impl Daemon {
                 nodes: self.accounting.node_usage_rows(&self.core, &names, with_series),
             },
             SchedulerQuery::History { of, with_records } => {
-                let version = self.connections.protocol_version(caller.connection);
                 let entries =
                     self.accounting.entry_builder(&self.core, &self.job_cache, self.journal.aux_state());
                 self.accounting.start_history_query(
                     &mut self.connections,
-                    entries.history_query(caller, version, of, with_records),
+                    entries.history_query(caller, of, with_records),
                 );
                 return Ok(Reply::None);
             }

@@ -233,7 +233,6 @@ impl Daemon {
             FromClient::ForgetJobs { jobs, .. } => operator::on_forget_jobs(&self.core, caller, &jobs)?,
             FromClient::Operate { order, .. } => {
                 let check = OrderCheck {
-                    links: &self.links,
                     core: &self.core,
                     settings: &self.settings,
                     providers: &self.providers,

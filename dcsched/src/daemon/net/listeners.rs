@@ -90,7 +90,7 @@ impl SchedulerListeners {
         let session = dc_net::LinkSettings {
             idle_timeout_ns: IDLE_TIMEOUT_NS,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
-            ..dc_net::LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(build_frame_rules()?))
+            ..dc_net::LinkSettings::new(Arc::new(build_frame_rules()?))
         };
         let tls = if settings.listen.is_empty() { None } else { Some(TlsListener::open(settings, cluster)?) };
         if let Some(dir) = settings.socket.parent()

@@ -87,20 +87,19 @@ impl NodeLinks {
         }
     }
 
-    /// [`JobOnNode::addresses`] of each of a node's jobs.
-    pub fn job_addresses(&self, core: &Cluster, node: NodeId, jobs: &[JobOnNode]) -> Vec<Vec<String>> {
+    /// Fills in [`JobOnNode::addresses`] of each of a node's jobs.
+    pub fn add_job_addresses(&self, core: &Cluster, node: NodeId, jobs: &mut [JobOnNode]) {
         let address = |node: &NodeId| match self.node_facts.get(node) {
             Some(facts) => facts.address.clone(),
             None => String::new(),
         };
-        let of_job = |job: &JobOnNode| {
-            if jobs.iter().filter(|other| other.uid == job.uid).nth(1).is_none() {
-                return Vec::new();
+        for at in 0..jobs.len() {
+            if jobs.iter().filter(|other| other.uid == jobs[at].uid).nth(1).is_some() {
+                let nodes = core.nodes().nodes_of_listed_job(&jobs[at], node);
+                jobs[at].addresses =
+                    nodes.iter().take(JOB_ADDRESSES_MAX.div_ceil(jobs.len())).map(address).collect();
             }
-            let nodes = core.nodes().nodes_of_listed_job(job, node);
-            nodes.iter().take(JOB_ADDRESSES_MAX.div_ceil(jobs.len())).map(address).collect()
-        };
-        jobs.iter().map(of_job).collect()
+        }
     }
 
     fn node_address_list(&self, core: &Cluster, listeners: &SchedulerListeners) -> ToNode {

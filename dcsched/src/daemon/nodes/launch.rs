@@ -5,9 +5,7 @@ use super::starters::FRAME_BYTES_MAX;
 use crate::daemon::DaemonSettings;
 use crate::daemon::query::job_cache::DecodedJob;
 use crate::daemon::requests::submission::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
-use dc_model::VERSION_8;
 use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
-use dc_model::job::JobRecord;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, GangLaunch, ScriptMemory, StarterPlacement};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
@@ -15,11 +13,6 @@ use tracing::error;
 
 /// Upper bound on the encoded size of a gang's rank, without its arguments.
 const GANG_RANK_BYTES_MAX: usize = 4096;
-
-/// Returns the name of a job option, if any, that a starter of this version lacks.
-pub fn option_unknown_to(version: u16, record: &JobRecord) -> Option<&'static str> {
-    if version < VERSION_8 { record.options.option_of_version_8() } else { None }
-}
 
 fn script_memory_limit(core: &Cluster, view: &JobView<'_>, node: NodeId) -> ScriptMemoryLimit {
     let request = view.resource_request();
@@ -50,7 +43,7 @@ pub fn open_message(
     settings: &DaemonSettings,
     view: &JobView<'_>,
     described: &DecodedJob,
-    (node, version): (NodeId, u16),
+    node: NodeId,
     is_first: bool,
     place: Option<StarterPlacement>,
 ) -> ToNode {
@@ -59,7 +52,6 @@ pub fn open_message(
         tmp_dir: settings.job_tmp_dir.as_deref(),
         grace_max_ms: settings.grace_max_ms,
         silence_look_ms: look_interval_of(core, view),
-        version,
     };
     ToNode::Open {
         job: view.uuid(),

@@ -56,8 +56,6 @@ pub struct NodeRuntimeInfo {
     /// Hardware threads of the node's allowed cores.
     pub threads: u32,
     pub enforced: Option<EnforcedLimits>,
-    /// The newest protocol version of the node's dcd.
-    pub version: u16,
     /// The id of the state directory of the node's dcd.
     state_dir_id: [u8; 16],
     /// State directory ids of other dcds that were refused for using this node's name, and already logged.
@@ -96,8 +94,6 @@ pub struct NodeLinks {
     /// The newest report of each starter that was forwarded, so that none is forwarded twice.
     last_forwarded_reports: BTreeMap<(JobUuid, NodeId, u64), u64>,
     fences: MpiFences,
-    /// Nodes on which a job's starter was not launched, because their version lacks the named option.
-    outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     pub output_clocks: OutputClocks,
     pub stop_signals: StopSignals,
     pub unanswered_launches: UnansweredLaunches,
@@ -136,14 +132,6 @@ impl NodeLinks {
     /// What a node has said about itself; `None` unless it has tried to register with this run of dcsched.
     pub fn facts(&self, node: NodeId) -> Option<&NodeRuntimeInfo> {
         self.node_facts.get(&node)
-    }
-
-    /// The newest protocol version of a node's dcd; 0 if it is not known.
-    pub fn version(&self, node: NodeId) -> u16 {
-        match self.facts(node) {
-            Some(facts) => facts.version,
-            None => 0,
-        }
     }
 
     /// The hardware threads of a node's allowed cores; 0 if they are not known.

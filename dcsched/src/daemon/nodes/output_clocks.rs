@@ -31,7 +31,7 @@ impl OutputClocks {
         self.wanted.insert(job);
     }
 
-    /// Notes a launch. Returns whether its node has to be asked; `can_answer` is false for a node of an earlier release.
+    /// Notes a launch. Returns whether its node has to be asked.
     pub fn on_launch(&mut self, now: Tick, job: JobUuid, node: NodeId, can_answer: bool) -> bool {
         let asks = self.wanted.remove(&job) && can_answer;
         if asks {

@@ -52,7 +52,7 @@ pub fn check_epoch_seen_by_node(register: &NodeRegisterMessage, epoch: u32) -> R
 }
 
 /// The part of a registration that the core gets.
-pub fn registration_for_core(register: &NodeRegisterMessage, protocol_version: u16) -> Box<NodeRegistration> {
+pub fn registration_for_core(register: &NodeRegisterMessage) -> Box<NodeRegistration> {
     Box::new(NodeRegistration {
         name: register.name.clone(),
         incarnation: register.incarnation,
@@ -61,7 +61,6 @@ pub fn registration_for_core(register: &NodeRegisterMessage, protocol_version: u
         speed_permille: register.speed_permille,
         memory_max_bytes: register.memory_max_bytes,
         devices: register.devices.clone(),
-        is_outdated: protocol_version < dc_model::VERSION_8,
     })
 }
 
@@ -183,7 +182,6 @@ impl NodeLinks {
             load_centi: register.load_centi,
             threads: register.topology.cores.iter().map(|core| core.cpus.len() as u32).sum(),
             state_dir_id,
-            version: connections.protocol_version(connection),
             missing_hardware: MissingHardware::from_report(&register.missing_hardware),
             ..NodeRuntimeInfo::default()
         };

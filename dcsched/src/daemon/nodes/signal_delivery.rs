@@ -50,7 +50,7 @@ impl<'a> SignalDelivery<'a> {
         for &node in &nodes {
             // Until a node has listed its jobs, earlier signals may wait for it, and those must come first.
             if matches!(self.links.facts(node), Some(facts) if facts.has_listed_jobs) {
-                self.send_to_starter(&view, node, signal)?;
+                self.send_to_starter(&view, node, signal);
             }
         }
         Ok(nodes.len())
@@ -71,7 +71,7 @@ impl<'a> SignalDelivery<'a> {
     }
 
     /// Sends a node that has listed its jobs the signals that it has not confirmed. Call this before new launches.
-    pub fn on_jobs_listed(&mut self, node: NodeId) -> Result<(), DaemonError> {
+    pub fn on_jobs_listed(&mut self, node: NodeId) {
         self.links.node_facts.entry(node).or_default().has_listed_jobs = true;
         let mut repeated = Vec::new();
         for (job, receiver, signals) in self.journal.aux_state().pending_signals.iter() {
@@ -81,10 +81,9 @@ impl<'a> SignalDelivery<'a> {
         }
         for (job, signal) in repeated {
             if let Some(view) = self.core.jobs().get(job) {
-                self.send_to_starter(&view, node, signal)?;
+                self.send_to_starter(&view, node, signal);
             }
         }
-        Ok(())
     }
 
     /// Ends a user's SIGSTOP if this decision ends the suspension of a job or of tasks, since that continues all processes.
@@ -160,19 +159,9 @@ impl<'a> SignalDelivery<'a> {
         nodes
     }
 
-    fn send_to_starter(
-        &mut self,
-        view: &JobView<'_>,
-        node: NodeId,
-        signal: NumberedSignal,
-    ) -> Result<(), DaemonError> {
+    fn send_to_starter(&mut self, view: &JobView<'_>, node: NodeId, signal: NumberedSignal) {
         if self.links.has_starter(view.id, node) {
             self.links.queue_for_starter(self.connections, node, view.uuid(), &signal.to_message());
         }
-        // An older dcd confirms nothing, and would deliver a repeated signal again.
-        if self.links.version(node) < dc_model::VERSION_8 {
-            self.on_delivered(view.id, node, signal.number)?;
-        }
-        Ok(())
     }
 }

@@ -14,7 +14,7 @@ use dc_model::job::{Array, JobRecord};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gpu_indices};
 use dc_model::node::tmpdir;
 use dc_model::slurm::{
-    DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts, job_id,
+    DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts,
 };
 use dc_model::syntax::hostlist;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
@@ -200,7 +200,6 @@ pub fn add_script_variables(
     cluster_name: &str,
     view: &JobView<'_>,
     node: NodeId,
-    node_version: u16,
     record: &JobRecord,
     launch: &mut AttemptLaunch,
 ) {
@@ -213,12 +212,7 @@ pub fn add_script_variables(
     if job_env_value(record, "SLURM_PROCID").is_none() {
         return;
     }
-    let number = if node_version < dc_model::VERSION_8 {
-        // The srun of such a node understands only the long ids of tasks.
-        job_id(view.id.0, task)
-    } else {
-        view.number_of(record.options.array.as_ref(), task)
-    };
+    let number = view.number_of(record.options.array.as_ref(), task);
     let mut variables = slurm_script_variables(core, cluster_name, view, task, number, node, record);
     if let Some(interruption) = view.interruption(launch.subtask)
         && interruption.reruns > 0

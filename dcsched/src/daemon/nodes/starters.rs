@@ -9,7 +9,7 @@ use crate::daemon::requests::stop::node_of_subtask;
 use dc_model::cluster::ToNode;
 use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, NodeId};
+use dcsched_core::cluster::{Cluster, JobId, NodeId};
 use std::ops::RangeInclusive;
 use tracing::error;
 
@@ -59,21 +59,6 @@ impl NodeLinks {
         }
     }
 
-    /// Notes that a job's starter is not opened, because the node's dcd is too old for this option.
-    pub fn note_outdated_node(&mut self, node: NodeId, job: JobUuid, option: &'static str) {
-        self.outdated_nodes.push((node, job, option));
-    }
-
-    /// Returns the event by which an outdated node refuses a job, so that the job moves to other nodes or fails.
-    pub fn take_refusal_of_outdated_node(&mut self) -> Option<ClusterEvent> {
-        let (node, job, option) = self.outdated_nodes.pop()?;
-        Some(ClusterEvent::NodeRefusedJob {
-            node,
-            job,
-            why: format!("its dcd must be upgraded for {option}"),
-        })
-    }
-
     /// Notes a starter that a node has listed after its registration, and that may have missed messages.
     pub fn on_starter_listed(&mut self, job: JobId, node: NodeId) {
         self.starter_nodes.entry(job).or_default().insert(node);
@@ -91,8 +76,7 @@ impl NodeLinks {
     ) {
         self.flush_starter_outbox(connections, node, job);
         self.remove_starter_node(core, node, job);
-        let is_removed_later =
-            !remove && self.version(node) >= dc_model::VERSION_8 && core.nodes().will_remove_directories(job);
+        let is_removed_later = !remove && core.nodes().will_remove_directories(job);
         self.send_to_node(connections, node, &ToNode::Close { job, remove, is_removed_later });
     }
 
@@ -160,7 +144,7 @@ impl NodeLinks {
         job: JobUuid,
         message: &ToStarter,
     ) {
-        if !self.is_connected(node) || !message.is_supported_by(self.version(node)) {
+        if !self.is_connected(node) {
             return;
         }
         let mut frame = Vec::new();
@@ -220,11 +204,7 @@ impl NodeLinks {
             if matches!(only_on, Some(other) if other != node) {
                 continue;
             }
-            if self.version(node) >= dc_model::VERSION_8 {
-                self.queue_for_starter(connections, node, view.uuid(), &ToStarter::Task(order));
-            } else if let Some(message) = &of_array {
-                self.queue_for_starter(connections, node, view.uuid(), message);
-            }
+            self.queue_for_starter(connections, node, view.uuid(), &ToStarter::Task(order));
         }
     }
 
@@ -247,7 +227,7 @@ impl NodeLinks {
         job: JobUuid,
         launch: &AttemptLaunch,
     ) {
-        let can_answer = self.is_connected(node) && self.version(node) >= dc_model::VERSION_8;
+        let can_answer = self.is_connected(node);
         if self.output_clocks.on_launch(clock::now(), job, node, can_answer) {
             let question = ToStarter::ReadOutputClock(Box::new(launch.clone()));
             self.send_ahead_of_outbox(connections, node, job, &question);
@@ -285,11 +265,9 @@ impl NodeLinks {
         job: JobUuid,
         message: &ToStarter,
     ) {
-        if message.is_supported_by(self.version(node)) {
-            let mut frames = Vec::new();
-            message.encode(&mut frames);
-            self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });
-        }
+        let mut frames = Vec::new();
+        message.encode(&mut frames);
+        self.send_to_node(connections, node, &ToNode::StarterFrames { job, frames });
     }
 
     /// Sends the queued frames of one starter.

@@ -131,11 +131,10 @@ fn nodes_of_job(core: &Cluster, view: &JobView<'_>) -> Vec<(NodeId, u32)> {
 }
 
 impl JobListing<'_> {
-    /// Builds a page for a client of this protocol version, which may have connected with the key of `own_node`.
+    /// Builds a page for a client, which may have connected with the key of `own_node`.
     pub fn job_details_page(
         &self,
         caller: Caller,
-        version: u16,
         own_node: Option<NodeId>,
         selection: &JobDetailFilter,
     ) -> ToClient {
@@ -162,10 +161,6 @@ impl JobListing<'_> {
             Box::new(ids.range(JobId(selection.first_id)..).copied())
         };
         let mut jobs = Vec::new();
-        let mut held = Vec::new();
-        let mut held_nodes = Vec::new();
-        let mut numbers = Vec::new();
-        let mut limits_ms = Vec::new();
         let mut next = 0;
         let mut bytes = 0;
         for view in candidates.filter_map(|id| self.core.jobs().get(id)).filter(is_selected) {
@@ -182,28 +177,17 @@ impl JobListing<'_> {
             job.priority = self.core.queues().job_priority(view.id);
             self.show_epilogs(&view, &mut job.runs);
             let mut job = job.shown_to(audience);
-            if version < dc_model::VERSION_8 {
-                job.resource_request.downgrade_to_version_7();
-            } else {
-                numbers.extend(
-                    job.runs
-                        .iter()
-                        .map(|run| view.number_of_tasks(self.job_cache.array(view.id), run.tasks.as_ref())),
-                );
-                limits_ms.extend(job.runs.iter().map(|run| run.limit_ms));
-            }
-            if selection.include_held_nodes {
-                for run in &job.runs {
-                    let nodes = super::held_nodes::held_nodes(self.core, &view, run);
-                    bytes += nodes.iter().map(super::held_nodes::estimated_bytes).sum::<usize>();
-                    held_nodes.push(nodes);
+            for run in &mut job.runs {
+                run.number = view.number_of_tasks(self.job_cache.array(view.id), run.tasks.as_ref());
+                if selection.include_held_nodes {
+                    run.held_nodes = super::held_nodes::held_nodes(self.core, &view, run);
+                    bytes += run.held_nodes.iter().map(super::held_nodes::estimated_bytes).sum::<usize>();
                 }
             }
-            held.extend(job.runs.iter_mut().map(|run| run.held.take()));
             bytes += estimated_bytes(&job);
             jobs.push(job);
         }
-        ToClient::Details { request, jobs, next, held, numbers, limits_ms, held_nodes }
+        ToClient::Details { request, jobs, next }
     }
 
     pub fn job_requests(&self, caller: Caller, ids: &[u64]) -> Vec<Option<JobRequest>> {

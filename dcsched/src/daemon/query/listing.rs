@@ -65,8 +65,7 @@ impl JobListing<'_> {
         for (position, id) in listed.iter().enumerate().skip(first).take(ROWS_PER_MESSAGE_MAX) {
             jobs.extend(self.job_row(caller, *id, position < PENDING_REASON_LOOKUPS_MAX));
         }
-        let requested = jobs.iter().map(|job| job.requested).collect();
-        ToClient::Jobs { request, jobs, last: first + ROWS_PER_MESSAGE_MAX >= listed.len(), requested }
+        ToClient::Jobs { request, jobs, last: first + ROWS_PER_MESSAGE_MAX >= listed.len() }
     }
 
     /// Builds the message with a job's subtasks from the one that users know by the number `from`.

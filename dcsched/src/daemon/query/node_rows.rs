@@ -5,7 +5,7 @@ use crate::daemon::nodes::NodeLinks;
 use crate::daemon::providers::NodeProviders;
 use crate::daemon::text::truncate_text;
 use crate::daemon::{DaemonSettings, clock};
-use dc_model::cluster::{NodeRow, NodeRowAdditions, NodeState, PolicyRequest, SchedulingInfo};
+use dc_model::cluster::{NodeRow, NodeState, PolicyRequest, SchedulingInfo};
 use dcsched_core::cluster::Refusal;
 use dcsched_core::cluster::{Cluster, JobId, NodeId, NodeView};
 
@@ -100,17 +100,15 @@ impl NodeListing<'_> {
             .or_else(|| self.core.rules().maintenance_texts(view.id).next())
             .or_else(|| self.providers.describe_node_origin(view.name()));
         NodeRow {
-            added: NodeRowAdditions {
-                memory_used_bytes: view.memory_used_bytes(),
-                threads_per_core: match view.size() {
-                    Some(size) if policy.counts_threads => size.threads_per_core,
-                    _ => 0,
-                },
-                weight: policy.node_weights.of(view.name()),
-                shown_state: self.core.nodes().shown_node_state(view.id),
-                is_reboot_pending: self.core.nodes().is_reboot_pending(view.id),
-                memory_free_bytes: if view.is_connected() { facts.memory_free_bytes } else { 0 },
+            memory_used_bytes: view.memory_used_bytes(),
+            threads_per_core: match view.size() {
+                Some(size) if policy.counts_threads => size.threads_per_core,
+                _ => 0,
             },
+            weight: policy.node_weights.of(view.name()),
+            shown_state: self.core.nodes().shown_node_state(view.id),
+            is_reboot_pending: self.core.nodes().is_reboot_pending(view.id),
+            memory_free_bytes: if view.is_connected() { facts.memory_free_bytes } else { 0 },
             number: view.id.0,
             name: view.name().to_owned(),
             state: view.state,

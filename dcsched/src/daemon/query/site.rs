@@ -12,7 +12,6 @@ use jiff::{Timestamp, ToSpan};
 
 pub fn site_status(core: &Cluster, policy: &PolicySettings, in_force: &SchedulingPolicy) -> SiteStatus {
     let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.rules().site_info() };
-    site.reservation_rules = site.reservations.iter().map(|row| row.rules.clone()).collect();
     for (rules, queue) in site.queue_rules.iter_mut().zip(&policy.queues) {
         rules.access = queue_access(queue, &in_force.qos);
     }
@@ -88,10 +87,10 @@ pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32
         queue: core.queues().default_queue(uid),
         now_ms: clock::unix_ms(),
         refuses_mpi_gather: !settings.core.allows_mpi_gather,
-        scheduler: Some(SchedulerFacts {
+        scheduler: SchedulerFacts {
             uid: settings.own_uid,
             grace_max_ms: settings.grace_max_ms,
             has_preemption: core.queues().is_preemption_enabled(),
-        }),
+        },
     }
 }

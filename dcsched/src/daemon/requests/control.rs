@@ -1,7 +1,6 @@
 //! Operators stop and start queues, set nodes down, reboot them, and suspend jobs. An order applies to all that it names,
 //! or to nothing.
 
-use super::array_tasks;
 use super::caller::{Caller, Reply};
 use super::operator::{MOVE_LINES_MAX, find_nodes, nodes_line};
 use crate::daemon::DaemonSettings;
@@ -27,7 +26,6 @@ pub struct OrderCheck<'a> {
     pub core: &'a Cluster,
     pub settings: &'a DaemonSettings,
     pub providers: &'a NodeProviders,
-    pub links: &'a NodeLinks,
     pub checkpoint_storage: &'a CheckpointStorage,
 }
 
@@ -167,9 +165,6 @@ impl OrderCheck<'_> {
     fn check_task_suspend_order(&self, job: JobId, tasks: &Array, is_suspended: bool) -> CheckedOrder {
         let jobs = self.core.jobs();
         let running = self.core.admission().check_task_suspension(job, tasks)?;
-        // The other tasks of a suspended array come to be suspended by themselves.
-        let concerned = if jobs.is_suspended(job) { None } else { Some(tasks) };
-        array_tasks::check_nodes_take_task_orders(self.core, self.links, job, concerned)?;
         let was_suspended = jobs.is_suspended(job)
             || running.iter().any(|task| jobs.task_suspended_since(job, *task).is_some());
         let subject = count_with_noun(running.len() as u64, "task", "tasks");

@@ -327,8 +327,6 @@ pub struct HelloSettings<'a> {
     pub tmp_dir: Option<&'a Path>,
     pub grace_max_ms: u64,
     pub silence_look_ms: u32,
-    /// The protocol version of the node.
-    pub version: u16,
 }
 
 /// Tells a script's starter to leave TMPDIR alone, if the user has set it and not the script that has submitted this one.
@@ -352,7 +350,7 @@ pub fn encode_starter_hello(
     memory: ScriptMemoryLimit,
     settings: HelloSettings<'_>,
 ) -> Vec<u8> {
-    let HelloSettings { tmp_dir, grace_max_ms, silence_look_ms, version } = settings;
+    let HelloSettings { tmp_dir, grace_max_ms, silence_look_ms } = settings;
     let mut hello =
         StarterHello::from_record(record, Path::new(OsStr::from_bytes(&inputs.shared_directory)), inputs);
     hello.streams.is_first_open = fresh;
@@ -376,9 +374,7 @@ pub fn encode_starter_hello(
         ScriptMemoryLimit::OfQueue { joint_bytes } => hello.host.step_bytes = joint_bytes,
         ScriptMemoryLimit::Own => hello.host.is_script = true,
         ScriptMemoryLimit::OfParent(shared, own) => {
-            if version >= dc_model::VERSION_8 {
-                hello.host.outer_job = Some(shared.script);
-            }
+            hello.host.outer_job = Some(shared.script);
             hello.host.step_bytes =
                 [shared.bytes, own].into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0);
             hello.host.script_memory = if shared.bytes > 0 { Some(shared) } else { None };

@@ -7,7 +7,6 @@ use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
 use crate::daemon::net::connections::{Connections, WaitingClient};
 use crate::daemon::requests::caller::Caller;
-use dc_model::VERSION_8;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::query::privacy::Audience;
 use dc_model::cluster::{NodeRow, ResourceRequest, ToClient, Waits};
@@ -34,10 +33,10 @@ pub fn job_failure_report(view: &JobView<'_>, reason: &str) -> ToClient {
     ToClient::Report { job: view.uuid(), node: 0, frame }
 }
 
-/// The job's request, as a subscriber of this protocol version gets it.
-fn request_for_subscriber(view: &JobView<'_>, version: u16) -> ResourceRequest {
+/// The job's request, as a subscriber gets it.
+fn request_for_subscriber(view: &JobView<'_>) -> ResourceRequest {
     let mut request = view.resource_request().clone();
-    if request.detached && view.status().is_some() && version >= VERSION_8 {
+    if request.detached && view.status().is_some() {
         // `dcrun --resume` submits a job again with all that it has asked for, and has still waited for.
         let begin = request.waits.begin_ns.filter(|tick| *tick > clock::now());
         request.waits.begin_ns = begin.map(|tick| clock::unix_ms_at_tick(tick).saturating_mul(1_000_000));
@@ -47,9 +46,6 @@ fn request_for_subscriber(view: &JobView<'_>, version: u16) -> ResourceRequest {
     // The allocation marks a job of srun or salloc, which `dcrun --attach` only watches.
     if request.detached {
         request.own_allocation = None;
-    }
-    if version < VERSION_8 {
-        request.downgrade_to_version_7();
     }
     // Subscribers do not need these fields.
     ResourceRequest {
@@ -98,7 +94,7 @@ pub(super) fn send_attached_reply(
             ..whole.without_long_lists()
         });
     }
-    let resource_request = Box::new(request_for_subscriber(view, connections.protocol_version(connection)));
+    let resource_request = Box::new(request_for_subscriber(view));
     if record.len() + state.len() + resource_request.inputs.len() > ATTACHED_BYTES_MAX {
         return false;
     }

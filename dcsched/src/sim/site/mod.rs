@@ -234,7 +234,6 @@ impl SimSite {
             speed_permille: 0,
             memory_max_bytes: 0,
             devices: devices.to_vec(),
-            is_outdated: false,
         })));
         self.core
             .nodes()

@@ -183,22 +183,22 @@ pub struct BlockingTestConnection {
 
 impl BlockingTestConnection {
     pub fn connect(socket: &Path) -> Result<Self, String> {
-        Self::connect_as(socket, dc_model::PROTOCOL_VERSIONS)
+        Self::connect_as(socket, dc_model::PROTOCOL)
     }
 
-    pub fn connect_as(socket: &Path, versions: dc_model::ProtocolVersions) -> Result<Self, String> {
+    pub fn connect_as(socket: &Path, protocol: u16) -> Result<Self, String> {
         let (stream, credentials) =
             dial_local(socket, &LocalSocketPolicy::Own).map_err(|error| error.to_string())?;
-        let session = LinkSession::local(credentials, Self::settings(versions), 0);
+        let session = LinkSession::local(credentials, Self::settings(protocol), 0);
         Self::after_handshake(LinkConn::new(StreamSocket::Unix(stream), session))
     }
 
-    pub fn settings(versions: dc_model::ProtocolVersions) -> LinkSettings {
+    pub fn settings(protocol: u16) -> LinkSettings {
         let usual = dc_test_support::link::settings(
             &[FrameSender::Local, FrameSender::Scheduler],
             &[TO_CLIENT_KINDS, TO_NODE_KINDS],
         );
-        LinkSettings { versions, idle_timeout_ns: 600_000_000_000, ..usual }
+        LinkSettings { protocol, idle_timeout_ns: 600_000_000_000, ..usual }
     }
 
     /// Waits until both sides have authenticated.

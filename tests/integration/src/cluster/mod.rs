@@ -120,23 +120,10 @@ impl TestCluster {
         let dcds = spec.hosts.iter().map(|_| None).collect();
         let cluster = Self { net, ledger, spec, dcsched: None, dcds };
         fs::write(cluster.config_path(), cluster.spec.to_toml(&cluster.net)).unwrap();
-        if let Some(release) = &cluster.spec.release_dir {
-            for program in fs::read_dir(release).unwrap().map(|entry| entry.unwrap().path()) {
-                (0..cluster.len()).for_each(|index| cluster.install(index, &program));
-            }
-        }
         let state = cluster.spec.scheduler_state_dir(&cluster.net);
         let _ =
             cluster.command(cluster.spec.heads[0], "dcsched").arg("init").arg(&state).run().assert_status(0);
         Some(cluster)
-    }
-
-    /// Puts a program first in a host's `PATH`. An earlier one is replaced by a rename, as packages do.
-    pub fn install(&self, index: usize, program: &Path) {
-        let bin = self.host(index).outside_path(self.host(index).private_dir().join("bin"));
-        fs::create_dir_all(&bin).unwrap();
-        fs::copy(program, bin.join("new")).unwrap();
-        fs::rename(bin.join("new"), bin.join(program.file_name().unwrap())).unwrap();
     }
 
     #[must_use]

@@ -22,8 +22,6 @@ pub struct ClusterSpec {
     pub dcsched_args: &'static str,
     /// The arguments that make `dcd` run as a daemon.
     pub dcd_args: &'static str,
-    /// A directory of programs that are installed on each host, and used instead of the built ones.
-    pub release_dir: Option<PathBuf>,
     /// The first host that runs a dcd; earlier ones are login hosts.
     pub first_node: usize,
     /// The hosts that may run dcsched.
@@ -47,7 +45,6 @@ impl ClusterSpec {
             port: 7100,
             dcsched_args: "",
             dcd_args: "",
-            release_dir: None,
             first_node: 0,
             heads: vec![0],
             has_wrong_clocks: false,

@@ -389,7 +389,6 @@ fn pending_reason_is_printed() {
                 request: *request,
                 jobs: vec![row],
                 last: true,
-                requested: Vec::new(),
             });
             answer.send(records(uuid, 1, &all, all.len() as u64));
         }

@@ -177,11 +177,8 @@ fn python_module_installs_with_pip() {
         dc_test_support::skip!("there is no pip");
         return;
     }
-    // The second path is that of release 0.3.0.
-    for (test_dir, path) in [(test_dir, "python"), (TestDir::new(), "spool/capi/python")] {
-        let module = workspace_root().join(path);
-        check_pip_install(&test_dir, module.to_str().unwrap(), Some(&built_path("libdcspool.so")));
-    }
+    let module = workspace_root().join("python");
+    check_pip_install(&test_dir, module.to_str().unwrap(), Some(&built_path("libdcspool.so")));
 }
 
 /// Takes minutes to build: run by `tools/trust installs`.
@@ -208,4 +205,20 @@ fn dc_installs_from_a_git_url() {
         .run()
         .assert_status(0);
     eprintln!("trust: dcrun from a git URL runs its main job: 1 installation");
+}
+
+#[test]
+fn the_package_changes_no_protocol_under_a_running_job() {
+    let test_dir = TestDir::new();
+    let preinst = std::fs::read_to_string(workspace_root().join("contrib/debian/preinst")).unwrap();
+    test_dir.write("preinst", preinst.replace("@PROTOCOL@", "9"));
+    let script = r#"export DPKG_ROOT=$(pwd -P); dir=$DPKG_ROOT/usr/libexec/dc
+        mkdir -p $dir; cp /bin/sh $dir/dc-starter; mkfifo begun end
+        try() { sh preinst upgrade; echo $?; }
+        try
+        $dir/dc-starter -c 'echo >begun; read line <end' & read line <begun
+        try; echo 8 >$dir/protocol; try; echo 9 >$dir/protocol; try
+        echo >end; wait"#;
+    let done = test_dir.command("sh").arg("-c").arg(script).run().assert_stderr(&["drain this node"]);
+    assert_eq!(done.stdout_text(), "0\n1\n1\n0\n");
 }

@@ -9,7 +9,6 @@ mod reboot;
 mod signals;
 mod site;
 mod steps;
-mod upgrade;
 mod work;
 
 use dc_integration::{TestCluster, workspace_root};

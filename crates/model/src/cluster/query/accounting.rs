@@ -255,9 +255,9 @@ pub struct AccountingQuery {
     pub until_ms: u64,
     /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
     pub group_by: Vec<String>,
-    /// Selects the tasks with these job numbers. Since version 8.
+    /// Selects the tasks with these job numbers.
     pub numbers: Vec<u64>,
-    /// Lists each run of a job that ran more than once, in place of its totals. Since version 8.
+    /// Lists each run of a job that ran more than once, in place of its totals.
     pub by_run: bool,
 }
 

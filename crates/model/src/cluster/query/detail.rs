@@ -1,7 +1,7 @@
 //! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)).
 
 use crate::cluster::{JobKind, ResourceRequest};
-use crate::codec::{BoundedList, LengthPrefixed, NotEncoded, TruncatedText};
+use crate::codec::{BoundedList, LengthPrefixed, TruncatedText};
 use crate::job::{Array, JobRecord, OutputTarget, StdinOption};
 use crate::layouts;
 use crate::wire::WireFormat;
@@ -28,7 +28,7 @@ pub struct JobDetailFilter {
     pub include_files: bool,
     /// The lowest job number to list.
     pub first_id: u64,
-    /// Whether to fill [`JobRunDetail::held_nodes`]. Since version 8.
+    /// Whether to fill [`JobRunDetail::held_nodes`].
     pub include_held_nodes: bool,
 }
 
@@ -125,14 +125,14 @@ pub struct JobRunDetail {
     pub ended_ms: u64,
     pub elapsed_ms: u64,
     pub restarts: u32,
-    /// Set for a running script, task or dcrun outside a script. It is sent after the page of jobs, since version 7.
+    /// Set for a running script, task or dcrun outside a script.
     pub held: Option<ResourceTotals>,
     /// The job number of the last of its tasks; 0 in an array of an earlier release, and for
-    /// other jobs. It is sent after the page of jobs, since version 8.
+    /// other jobs.
     pub number: u64,
-    /// The time limit of tasks whose limit is not their array's; 0: none. It is sent like `number`.
+    /// The time limit of tasks whose limit is not their array's; 0: none.
     pub limit_ms: Option<u64>,
-    /// Filled on request, and sent after the page of jobs. Since version 8.
+    /// Filled on request.
     pub held_nodes: Vec<HeldNode>,
 }
 
@@ -178,8 +178,7 @@ pub struct ClusterInfo {
     pub now_ms: u64,
     /// Whether the site has switched the gather by MPI off.
     pub refuses_mpi_gather: bool,
-    /// `None` before version 8.
-    pub scheduler: Option<SchedulerFacts>,
+    pub scheduler: SchedulerFacts,
 }
 
 /// The scheduler's settings that only `scontrol show config` shows.
@@ -203,42 +202,11 @@ layouts! { WireFormat;
     }
     struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
     struct JobRunDetail {
-        tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held: NotEncoded,
-        number: NotEncoded, limit_ms: NotEncoded, held_nodes: NotEncoded,
+        tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held,
+        number, limit_ms, held_nodes,
     }
     struct HeldNode { name, cpu_ids, mem_bytes, devices }
     struct ResourceTotals { cpus, tasks, mem_bytes, gres, billing }
     struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms, refuses_mpi_gather, scheduler }
     struct SchedulerFacts { uid, grace_max_ms, has_preemption }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::ToClient;
-
-    #[test]
-    fn held_nodes_and_the_schedulers_facts_follow_the_bytes_of_version_7() {
-        let details = |held_nodes| ToClient::Details {
-            request: 1,
-            jobs: Vec::new(),
-            next: 0,
-            held: vec![None],
-            numbers: Vec::new(),
-            limits_ms: Vec::new(),
-            held_nodes,
-        };
-        let info = |scheduler| ToClient::ClusterInfo {
-            request: 1,
-            setup: ClusterInfo { now_ms: 5, scheduler, ..ClusterInfo::default() },
-        };
-        let node =
-            HeldNode { name: "n1".to_owned(), devices: vec![("gpu".to_owned(), 1)], ..HeldNode::default() };
-        let facts = SchedulerFacts { uid: 7, grace_max_ms: 8, has_preemption: true };
-        for (old, new) in [(details(Vec::new()), details(vec![vec![node]])), (info(None), info(Some(facts)))]
-        {
-            assert!(new.body().starts_with(&old.body()));
-            assert_eq!(ToClient::decode(new.kind(), &new.body()), Ok(new));
-        }
-    }
 }

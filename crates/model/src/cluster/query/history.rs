@@ -1,4 +1,4 @@
-//! The usage of running jobs and of nodes, and the history of one job. Since version 7.
+//! The usage of running jobs and of nodes, and the history of one job.
 
 use super::accounting::AccountingEntry;
 use crate::cluster::{ResourceRequest, RunId};

@@ -1,4 +1,4 @@
-//! The priorities and expected starts of pending jobs: what sprio and `squeue --start` show. Since version 7.
+//! The priorities and expected starts of pending jobs: what sprio and `squeue --start` show.
 
 use crate::layouts;
 use crate::wire::WireFormat;

@@ -17,7 +17,7 @@ pub enum SchedulerQuery {
     Nodes(SchedulingInfo),
     /// Queue and account of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
     Labels(Vec<u64>),
-    /// The requests of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs. Since version 8.
+    /// The requests of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
     JobRequests(Vec<u64>),
     /// Asks for the `SLURM_*` variables of the user's running script. The answer is a text with a zero byte after each
     /// variable.
@@ -30,21 +30,21 @@ pub enum SchedulerQuery {
     Site,
     /// The alarms that are raised at this moment, as `dcctl alarms` lists them.
     Alarms,
-    /// One page of the usage of running jobs. Since version 7.
+    /// One page of the usage of running jobs.
     JobUsage(super::history::JobUsageFilter),
-    /// The usage of these nodes, or of all. Since version 7.
+    /// The usage of these nodes, or of all.
     NodeUsage { names: Vec<String>, with_series: bool },
-    /// The history of a job or task. Since version 7.
+    /// The history of a job or task.
     History { of: crate::cluster::RunId, with_records: bool },
-    /// The priority factors of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs. Since version 7.
+    /// The priority factors of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
     Priorities(Vec<u64>),
-    /// The expected starts of the first pending jobs. Since version 7.
+    /// The expected starts of the first pending jobs.
     Starts,
-    /// The task of an array that has this job number, if the scheduler still has the array. Since version 8.
+    /// The task of an array that has this job number, if the scheduler still has the array.
     TaskOfNumber(u64),
-    /// Accounts, users and QOS. Since version 8.
+    /// Accounts, users and QOS.
     Definitions,
-    /// What sdiag shows. Since version 8.
+    /// What sdiag shows.
     Statistics,
 }
 

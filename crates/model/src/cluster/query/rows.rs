@@ -92,20 +92,29 @@ pub struct NodeRow {
     pub resources: GresCounts,
     /// Counted resources given to jobs.
     pub resources_used: GresCounts,
-    pub added: NodeRowAdditions,
+    /// Memory given to jobs, in bytes.
+    pub memory_used_bytes: u64,
+    /// The hardware threads of a core at a site that counts them as CPUs; else 0.
+    pub threads_per_core: u32,
+    pub weight: u32,
+    /// Set for a node that is down, rebooting, switched off or being started.
+    pub shown_state: Option<NodeState>,
+    pub is_reboot_pending: bool,
+    /// Memory that the node's kernel can give out without swapping, in bytes; 0 if unknown.
+    pub memory_free_bytes: u64,
 }
 
 impl NodeRow {
-    /// The state in lists. `state` says only whether the node can be reached and takes work, as older commands expect.
+    /// The state in lists. `state` says only whether the node can be reached and takes work.
     #[must_use]
     pub fn shown_state(&self) -> NodeState {
-        self.added.shown_state.unwrap_or(self.state)
+        self.shown_state.unwrap_or(self.state)
     }
 
     /// The CPUs that a core counts as in Slurm's commands.
     #[must_use]
     pub fn cpus_per_core(&self) -> u32 {
-        self.added.threads_per_core.max(1)
+        self.threads_per_core.max(1)
     }
 
     #[must_use]
@@ -117,21 +126,6 @@ impl NodeRow {
     pub fn cpus_used(&self) -> u32 {
         self.cores_used.saturating_mul(self.cpus_per_core())
     }
-}
-
-/// The fields of a [`NodeRow`] since version 7.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct NodeRowAdditions {
-    /// Memory given to jobs, in bytes.
-    pub memory_used_bytes: u64,
-    /// The hardware threads of a core at a site that counts them as CPUs; else 0.
-    pub threads_per_core: u32,
-    pub weight: u32,
-    /// Set for a node that is down, rebooting, switched off or being started.
-    pub shown_state: Option<NodeState>,
-    pub is_reboot_pending: bool,
-    /// Memory that the node's kernel can give out without swapping, in bytes; 0 if unknown. Since version 8.
-    pub memory_free_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

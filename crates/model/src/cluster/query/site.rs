@@ -14,15 +14,13 @@ pub struct SiteStatus {
     pub queue_gpus: Vec<u64>,
     /// Total GPU-milliseconds, for each row of the list of shares.
     pub share_gpu_ms: Vec<u64>,
-    /// For each row of the list of queues. Since version 7.
+    /// For each row of the list of queues.
     pub queue_rules: Vec<QueueRulesRow>,
-    /// For each row of the list of shares. Since version 7.
+    /// For each row of the list of shares.
     pub share_budgets: Vec<BudgetRow>,
-    /// For each reservation. Since version 8.
-    pub reservation_rules: Vec<ReservationRules>,
-    /// Whether dc.toml gives `tmp_disk` to any node, which need not have joined. Since version 8.
+    /// Whether dc.toml gives `tmp_disk` to any node, which need not have joined.
     pub schedules_tmp: bool,
-    /// Nodes that have local scratch, with its bytes, in the order of their names. Since version 8.
+    /// Nodes that have local scratch, with its bytes, in the order of their names.
     pub tmp_disks: Vec<(String, u64)>,
 }
 
@@ -91,7 +89,6 @@ pub struct ReservationRow {
     pub accounts: Vec<String>,
     /// Unfinished jobs that name the reservation.
     pub jobs: u64,
-    /// These travel in [`SiteStatus::reservation_rules`], since a row cannot grow on the wire.
     pub rules: ReservationRules,
 }
 

@@ -25,17 +25,16 @@ pub struct Change {
     pub policy: Option<Box<PolicyChange>>,
     /// Only these tasks of an array are requeued, held, released or given a time limit; or with `ranks_max`, these subtasks.
     pub tasks: Option<Array>,
-    /// A new [`ResourceRequest::ranks_max`]. Since version 7.
+    /// A new [`ResourceRequest::ranks_max`].
     pub ranks_max: Option<u32>,
     /// A script's new memory, with `ticket`. Only the scheduler sets this, for `--retry-mem`.
     pub memory: Option<MemoryRequest>,
-    /// A new size, with `ticket`. Since version 7.
+    /// A new size, with `ticket`.
     pub size: Option<Box<SizeChange>>,
-    /// Whether a batch script must not run twice. Since version 8.
+    /// Whether a batch script must not run twice.
     pub no_requeue: Option<bool>,
-    /// Since version 8.
     pub nice: Option<i32>,
-    /// Puts the job before its user's other jobs. The scheduler chooses the number. Since version 8.
+    /// Puts the job before its user's other jobs. The scheduler chooses the number.
     pub top_rank: Option<u32>,
 }
 

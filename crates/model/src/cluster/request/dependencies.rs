@@ -161,7 +161,7 @@ pub enum DependencyParseError {
 }
 
 impl Waits {
-    /// The bit that marks a begin time as a relative delay, independent of any host's wall clock. Since version 7.
+    /// The bit that marks a begin time as a relative delay, independent of any host's wall clock.
     pub const RELATIVE_BEGIN_FLAG: u64 = 1 << 63;
 
     #[must_use]

@@ -1,4 +1,4 @@
-//! How near each other the nodes of a script, or of each task of an array, must be. Since version 8.
+//! How near each other the nodes of a script, or of each task of an array, must be.
 
 use crate::codec::ByteFormat;
 use crate::layouts;

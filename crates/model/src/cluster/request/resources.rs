@@ -61,34 +61,31 @@ pub struct ResourceRequest {
     /// `--no-kill`: a script continues when an srun step loses a node, and so do the step's other tasks. Since version
     /// 7.
     pub no_kill: bool,
-    /// Index of the array task that submitted this job, if `allocation` is an array's and this is no srun step. Since
-    /// version 7.
+    /// Index of the array task that submitted this job, if `allocation` is an array's and this is no srun step.
     pub array_task: Option<u32>,
-    /// What a script, or each task of an array, asks for. Since version 7.
+    /// What a script, or each task of an array, asks for.
     pub shape: Option<Arc<ShapeRequest>>,
     /// A step's tasks on its nodes; without it they are spread evenly. For an MPI job that is no step, its ranks on
-    /// the nodes of `nodes.only`. Since version 7.
+    /// the nodes of `nodes.only`.
     pub step_layout: Option<Arc<StepLayout>>,
-    /// `--time-min`: the shortest gap in the schedule that the job starts in, in ns. Since version 7.
+    /// `--time-min`: the shortest gap in the schedule that the job starts in, in ns.
     pub time_min_ns: Option<u64>,
-    /// Whether the job is a step that its script resumes when it runs again. Since version 7.
+    /// Whether the job is a step that its script resumes when it runs again.
     pub continues_in_rerun: bool,
     /// The most ranks that a job of `--items` runs at once; with 0 it has done its work. For an array, a changed
-    /// throttle. Since version 7.
+    /// throttle.
     pub ranks_max: Option<u32>,
-    /// Whether the owner of a script has typed an option by which a move may run it again from its first line. Since
-    /// version 8.
+    /// Whether the owner of a script has typed an option by which a move may run it again from its first line.
     pub allows_moves: bool,
-    /// The job number of an array's first task, which the scheduler sets; 0 for an array of an earlier release. Since
-    /// version 8.
+    /// The job number of an array's first task, which the scheduler sets; 0 for an array of an earlier release.
     pub first_task_number: u32,
-    /// `--contiguous` and `--switches` of a script, or of each task of an array. Since version 8.
+    /// `--contiguous` and `--switches` of a script, or of each task of an array.
     pub nearness: NearnessRequest,
-    /// `--nice`, which is subtracted from the priority. Since version 8.
+    /// `--nice`, which is subtracted from the priority.
     pub nice: i32,
-    /// Set by `scontrol top`: among its user's jobs, one with a higher rank goes first. Since version 8.
+    /// Set by `scontrol top`: among its user's jobs, one with a higher rank goes first.
     pub top_rank: u32,
-    /// `--tmp`: the least local scratch that each of the job's nodes must have. Since version 8.
+    /// `--tmp`: the least local scratch that each of the job's nodes must have.
     pub tmp_bytes: u64,
 }
 
@@ -146,16 +143,6 @@ impl ResourceRequest {
         let nodes = self.node_request().nodes_min / if self.shape.is_none() { lanes } else { 1 };
         let size = &self.scheduling;
         [if is_array || has_allocation { size.cores_min / lanes } else { size.cores }, nodes.max(1)]
-    }
-
-    /// Clears the fields that a peer of version 7 cannot read.
-    pub fn downgrade_to_version_7(&mut self) {
-        self.allows_moves = false;
-        self.first_task_number = 0;
-        self.nearness = NearnessRequest::default();
-        self.nice = 0;
-        self.top_rank = 0;
-        self.tmp_bytes = 0;
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

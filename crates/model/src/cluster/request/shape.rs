@@ -1,5 +1,5 @@
 //! What a batch script asks for, without regard to the nodes that it may get. The scheduler chooses the *shape* when
-//! the script starts: the nodes, and the tasks, cores, memory and GPUs on each. Since version 7.
+//! the script starts: the nodes, and the tasks, cores, memory and GPUs on each.
 
 use super::resources::AllocationRequest;
 use crate::cluster::query::detail::ResourceTotals;

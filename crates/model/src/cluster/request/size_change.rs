@@ -1,4 +1,4 @@
-//! A new size of a waiting script, or of the waiting tasks of an array. Since version 7.
+//! A new size of a waiting script, or of the waiting tasks of an array.
 
 use super::shape::{MemoryRequest, RequiredNode, ShapeRequest};
 use crate::cluster::ResourceRequest;

@@ -1,13 +1,11 @@
 //! Two sessions connected through memory, and a small cluster for them.
 #![allow(dead_code, clippy::unwrap_used)]
 
-use dc_model::ProtocolVersions;
 use dc_net::*;
 use std::io::{Cursor, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub const VERSIONS: ProtocolVersions = ProtocolVersions { newest: 7, oldest: 7 };
 /// A small frame, allowed from everyone except joiners.
 pub const PING: u8 = 1;
 /// A long frame, allowed from nodes, schedulers and local processes.
@@ -35,7 +33,7 @@ pub fn settings() -> LinkSettings {
             body_bytes_max: 1024,
         },
     ]);
-    LinkSettings::new(VERSIONS, Arc::new(rules.unwrap()))
+    LinkSettings::new(Arc::new(rules.unwrap()))
 }
 
 pub fn name(text: &str) -> PeerName {

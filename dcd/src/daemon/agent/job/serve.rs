@@ -14,7 +14,7 @@ impl<C: StarterChannel> NodeJob<C> {
     /// `allowed` are refused.
     pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, actions: &mut Vec<NodeJobAction>) {
         for stop in orders::stops_of_unsent_launches(&orders) {
-            self.send_order(&stop, actions);
+            self.send_order(&stop);
         }
         for order in orders {
             if let Some(launch) = orders::launch_outside_cpus(&order, allowed) {
@@ -38,7 +38,7 @@ impl<C: StarterChannel> NodeJob<C> {
                         pending.orders.push(order);
                     }
                 }
-                NodeJobState::Serving { .. } => self.send_order(&order, actions),
+                NodeJobState::Serving { .. } => self.send_order(&order),
                 NodeJobState::Cleaning | NodeJobState::CleanupFailed { .. } | NodeJobState::Gone => {}
             }
         }
@@ -57,14 +57,9 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    fn send_order(&mut self, order: &ToStarter, actions: &mut Vec<NodeJobAction>) {
-        let NodeJobState::Serving { control } = &mut self.state else { return };
-        control.send(order);
-        // Without an answer, dcsched would repeat the signal.
-        if let ToStarter::Signal { number: number @ 1.., .. } = *order
-            && !control.confirms_signals()
-        {
-            self.send_report(0, &FromStarter::SignalDelivered { number }, actions);
+    fn send_order(&mut self, order: &ToStarter) {
+        if let NodeJobState::Serving { control } = &mut self.state {
+            control.send(order);
         }
     }
 
@@ -215,11 +210,11 @@ impl<C: StarterChannel> NodeJob<C> {
             self.report_attempts(held.collect(), actions);
         }
         for stop in orders::stops_of_unsent_launches(&pending.orders) {
-            self.send_order(&stop, actions);
+            self.send_order(&stop);
         }
         for order in pending.orders.drain(..) {
             self.known.on_order(&order);
-            self.send_order(&order, actions);
+            self.send_order(&order);
         }
         let NodeJobState::Serving { control } = &mut self.state else { return };
         if self.closing.is_some() {

@@ -42,8 +42,6 @@ pub(super) enum NoNodeMerge {
     Stream(PathBuf),
     #[error("no node sees {}", escaped(.0))]
     Unseen(PathBuf),
-    #[error("the scheduler must be upgraded to merge on a node")]
-    OldScheduler,
     #[error(transparent)]
     Cluster(#[from] ClusterError),
 }
@@ -58,9 +56,6 @@ pub(super) fn merge_command(
     scheduler: &mut SchedulerSession,
     session: &DcrunSession<'_>,
 ) -> Result<Vec<Vec<u8>>, NoNodeMerge> {
-    if scheduler.connection.version() < dc_model::VERSION_8 {
-        return Err(NoNodeMerge::OldScheduler);
-    }
     dc_client::enrol_for_nodes(&scheduler.nodes, &mut scheduler.connection, &scheduler.target)?;
     let mut directories = Vec::new();
     for directory in needed_directories(&job.prepared.record)? {

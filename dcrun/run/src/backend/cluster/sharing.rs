@@ -61,7 +61,6 @@ pub(super) fn adapt_map(
     let sending = crate::map::with_programs_sent(job, cwd).filter(|_| !continues);
     let has_files = matches!(&job.work, SubtaskSource::Pieces(map) if continues || map.has_reducers() || map.has_pipes(cwd));
     if sending.is_none() && !has_files
-        || scheduler.connection.version() < dc_model::VERSION_8
         || dc_client::enrol_for_nodes(&scheduler.nodes, &mut scheduler.connection, &scheduler.target).is_err()
     {
         return Ok(());

@@ -139,11 +139,6 @@ pub(crate) fn submit(
     if session.run_options.is_elastic && is_shared {
         session.run_options.first_ranks = Some(cluster::add_spare_ranks(job.to_mut(), &scheduler.nodes)?);
     }
-    let has_restart_files = job.recipe.is_some() || job.restart_files.first_given().is_some();
-    if has_restart_files && scheduler.connection.version() < dc_model::VERSION_8 {
-        // An earlier scheduler would protect the job's files after a lost node too, and so never restart it.
-        job.to_mut().wants_restarts = true;
-    }
     if matches!(job.work, crate::request::SubtaskSource::Pieces(_)) {
         super::sharing::adapt_map(job.to_mut(), spool, &mut scheduler, &session)?;
     }
@@ -331,9 +326,6 @@ fn send_submission(
     }
     let names_task = scheduler.target.allocation.is_some() && run_options.step.is_none();
     let saturating_ns = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-    if let Some(text) = crate::cli::stall::needed_upgrade(&record.options, scheduler.connection.version()) {
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
-    }
     let (nodes, rank_layout) = map_ranks(job, run_options, &scheduler.nodes)?;
     let request = ResourceRequest {
         nodes,

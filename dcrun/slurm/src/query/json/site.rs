@@ -22,7 +22,7 @@ pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &st
         "address" => node.address(),
         "alloc_cpus" => row.cpus_used(),
         "alloc_idle_cpus" => row.cpus().saturating_sub(row.cpus_used()),
-        "alloc_memory" => row.added.memory_used_bytes >> 20,
+        "alloc_memory" => row.memory_used_bytes >> 20,
         "boards" => 1,
         "cluster_name" => cluster,
         "cores" => row.cores,
@@ -46,7 +46,7 @@ pub(crate) fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup], cluster: &st
         "tres" => node_tres(row),
         "tres_used" => node_tres_used(row),
         "version" => crate::slurm_release(),
-        "weight" => row.added.weight.max(1),
+        "weight" => row.weight.max(1),
         ..NODE
     }
 }
@@ -132,7 +132,7 @@ pub(crate) fn node_group(group: &SinfoNodeGroup, whole: &SinfoNodeGroup) -> Valu
         "gres/total" => of_first(|it| format_gres(&it.row.resources)),
         "gres/used" => of_first(SinfoNode::gres_used),
         "memory" => range(|row| row.memory_bytes >> 20),
-        "memory/allocated" => group.min_and_max(|row| row.added.memory_used_bytes >> 20).0,
+        "memory/allocated" => group.min_and_max(|row| row.memory_used_bytes >> 20).0,
         "memory/free/minimum" => super::number(group.free_memory_range().0),
         "memory/free/maximum" => super::number(group.free_memory_range().1),
         "node/state" => group.nodes.first().map(|it| node_state(it)).unwrap_or_default(),
@@ -147,7 +147,7 @@ pub(crate) fn node_group(group: &SinfoNodeGroup, whole: &SinfoNodeGroup) -> Valu
         "reason/description" => of_first(node_reason),
         "sockets" => range(|_| 1),
         "threads" => range(|row| row.cpus_per_core().into()),
-        "weight" => range(|row| row.added.weight.max(1).into()),
+        "weight" => range(|row| row.weight.max(1).into()),
         ..NODE_GROUP
     }
 }

@@ -387,15 +387,6 @@ impl Admission<'_> {
         {
             let idle_check = IdleCheck { admission: self, job, queue, cores_max, limits };
             verdict = idle_check.check(most, may_use);
-            // A job that waited for an upgrade inside a script would keep the script's nodes idle.
-            let is_upgraded = |node| may_use(node) && !self.tables.nodes().is_node_outdated(node);
-            if is_step
-                && matches!(verdict, Some(Ok(())))
-                && let Some(option) = spec.options.option_of_version_8()
-                && matches!(idle_check.check(most, is_upgraded), Some(Err(_)))
-            {
-                return Err(format!("dcd on the nodes of its allocation must be upgraded for {option}"));
-            }
         }
         // The sizes are known for nodes that are down too, and give the plainer message.
         if spec.is_gang() && !matches!(verdict, Some(Ok(()))) {

@@ -101,7 +101,6 @@ impl Status<'_> {
                 "{name} could not run it, and is not asked again before it is resumed or its dcd restarts: {why}\n"
             );
         }
-        text.extend(outdated_nodes_text(self.tables, live));
         let demand = live.core_demand();
         // A script's own demand is the one core that it is launched on.
         if live.ended_at.is_none() && demand.cores > 0 && self.tables.placement().shape_demand(id).is_none() {
@@ -231,21 +230,7 @@ fn node_wait_text(
 
 /// Why a node that has refused a job cannot run it.
 fn refusal_text(live: &LiveJob, node: NodeId, audience: Audience) -> Option<String> {
-    if let Some((_, why)) = live.faults().refused_by.get(&node) {
-        return Some(audience.private_reason(why).to_owned());
-    }
-    let option = live.job.as_ref()?.spec().options.option_of_version_8()?;
-    Some(format!("its dcd must be upgraded for {option}"))
-}
-
-/// A line that counts the nodes whose dcd is too old for a job, if there are any.
-fn outdated_nodes_text(tables: &Tables, live: &LiveJob) -> Option<String> {
-    let option = live.job.as_ref()?.spec().options.option_of_version_8()?;
-    let outdated = tables.nodes.all_live().values().filter(|node| node.is_outdated).count();
-    if outdated == 0 {
-        return None;
-    }
-    Some(format!("it avoids {} where dcd must be upgraded for {option}\n", count(outdated as u64, "node")))
+    live.faults().refused_by.get(&node).map(|(_, why)| audience.private_reason(why).to_owned())
 }
 
 fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) -> String {

@@ -114,7 +114,6 @@ impl SiteRules<'_> {
             share_gpu_ms,
             queue_rules: (0..policy.queues.len()).map(|at| self.queue_rules_row(at)).collect(),
             share_budgets,
-            reservation_rules: Vec::new(),
             schedules_tmp: policy.tmp_disks.is_scheduled(),
             tmp_disks,
         }

@@ -23,12 +23,9 @@ impl Nodes<'_> {
         !entries.iter().any(|entry| entry.is_subset(&cpus))
     }
 
-    /// Whether the node's current dcd has reported that it cannot run this job, or is too old for it.
+    /// Whether the node's current dcd has reported that it cannot run this job.
     pub(crate) fn has_node_refused(self, node: NodeId, id: JobId) -> bool {
         let Some(live) = self.tables.jobs.live(id) else { return false };
-        if live.needs_upgraded_nodes && self.is_node_outdated(node) {
-            return true;
-        }
         let Some((refuser, _)) = live.faults().refused_by.get(&node) else { return false };
         let Some(live_node) = self.tables.nodes.live(node) else { return false };
         live_node.incarnation == *refuser
@@ -52,7 +49,7 @@ impl Placement<'_> {
         let mut cpu_map = None;
         if let Some(live) = tables.jobs.live(id) {
             cpu_map = live.cpu_map();
-            may_be_refused = live.needs_upgraded_nodes || !live.faults().refused_by.is_empty();
+            may_be_refused = !live.faults().refused_by.is_empty();
             declining_job = live.job.as_deref().filter(|job| job.spec().options.declining_status.is_some());
         }
         move |node| {

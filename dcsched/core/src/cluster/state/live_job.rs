@@ -71,8 +71,6 @@ pub(crate) struct LiveJob {
     /// Nodes that were asked to run a starter for the job.
     pub starter_nodes: BTreeSet<NodeId>,
     pub faults: Option<Box<JobNodeFaults>>,
-    /// The job has an option that outdated nodes would ignore.
-    pub needs_upgraded_nodes: bool,
     /// The job has failed to start on every node that was tried.
     pub is_at_fault: bool,
     /// The running attempts of a script or gang that are known to have reached their nodes.
@@ -145,7 +143,6 @@ impl LiveJob {
             node_shares: JobNodeShares::default(),
             starter_nodes: BTreeSet::new(),
             faults: None,
-            needs_upgraded_nodes: false,
             is_at_fault: false,
             started_attempts: BTreeMap::new(),
             last_end: 0,
@@ -179,7 +176,6 @@ impl LiveJob {
 
     pub fn set_job(&mut self, job: Job) {
         self.mem_bytes_max = job.max_need().mem_bytes;
-        self.needs_upgraded_nodes = job.spec().options.option_of_version_8().is_some();
         self.job = Some(Box::new(job));
     }
 

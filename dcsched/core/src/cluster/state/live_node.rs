@@ -26,8 +26,6 @@ pub(crate) struct NodeConnection {
 pub(crate) struct LiveNode {
     pub connection: Option<NodeConnection>,
     pub incarnation: NodeIncarnation,
-    /// See [`NodeRegistration::is_outdated`].
-    pub is_outdated: bool,
     /// When the node was last heard on any connection; 0 if not since this scheduler started.
     pub last_heard: Tick,
     /// When the node was last heard before its current registration. Set until the node has listed all its attempts.
@@ -73,7 +71,6 @@ impl LiveNode {
         Self {
             connection: None,
             incarnation: NodeIncarnation::default(),
-            is_outdated: false,
             last_heard: 0,
             away_since: None,
             up_seq: 0,
@@ -135,7 +132,6 @@ impl LiveNode {
         let is_rebooted = self.is_rebooted(registration);
         let booted_at = if is_rebooted { now } else { now.saturating_sub(registration.uptime_ns) };
         self.incarnation = registration.incarnation;
-        self.is_outdated = registration.is_outdated;
         let NodeRegistration { topology, memory_max_bytes, .. } = registration;
         let must_drain = !is_rebooted && !self.jobs.is_empty() && !self.cores.has_same_cores(topology);
         if must_drain {
@@ -160,11 +156,6 @@ impl LiveNode {
 }
 
 impl Nodes<'_> {
-    /// Whether a node's dcd is known to be too old for some options of a job.
-    pub(crate) fn is_node_outdated(self, id: NodeId) -> bool {
-        matches!(self.tables.nodes.live(id), Some(node) if node.is_outdated)
-    }
-
     /// Whether new work may start on a node.
     pub(crate) fn is_node_usable(self, id: NodeId) -> bool {
         let Some(node) = self.tables.nodes.live(id) else { return false };

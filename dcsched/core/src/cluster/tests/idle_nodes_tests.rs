@@ -103,7 +103,6 @@ pub(super) fn add_idle_node(
         speed_permille: 0,
         memory_max_bytes,
         devices,
-        is_outdated: false,
     })));
     let node = world.cluster.nodes().node_by_name(name).unwrap();
     world.step(ClusterEvent::ListingComplete { node });

@@ -20,8 +20,6 @@ mod failure;
 mod idle_nodes;
 #[path = "idle_scripts_tests.rs"]
 mod idle_scripts;
-#[path = "outdated_nodes_tests.rs"]
-mod outdated_nodes;
 #[path = "reconcile_tests.rs"]
 mod reconcile;
 
@@ -145,7 +143,6 @@ impl TestCluster {
             speed_permille: 0,
             memory_max_bytes: 0,
             devices: Vec::new(),
-            is_outdated: false,
         })));
         self.actions[before..].iter().any(|action| matches!(action, ClusterAction::WelcomeNode { .. }))
     }

@@ -34,7 +34,6 @@ impl TestCluster {
             speed_permille: 0,
             memory_max_bytes: 0,
             devices: Vec::new(),
-            is_outdated: false,
         })));
     }
 

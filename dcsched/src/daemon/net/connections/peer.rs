@@ -126,13 +126,6 @@ impl Connections {
         }
     }
 
-    pub fn protocol_version(&mut self, connection: ConnectionId) -> u16 {
-        match self.table.get_mut(connection) {
-            Some(peer) => peer.protocol_version(),
-            None => 0,
-        }
-    }
-
     /// The name of a remote peer's key in the peers file.
     pub fn key_name(&self, connection: ConnectionId) -> Option<&str> {
         self.table.get(connection)?.key_name.as_deref()

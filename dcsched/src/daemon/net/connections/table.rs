@@ -133,14 +133,6 @@ impl PeerConnection {
         }
     }
 
-    /// The newest protocol version of the peer; 0 before its greeting.
-    pub fn protocol_version(&mut self) -> u16 {
-        match self.conn.session().peer_versions() {
-            Some(versions) => versions.newest,
-            None => 0,
-        }
-    }
-
     /// Whether reading from this connection is paused because the journal's disk is behind.
     #[must_use]
     pub fn is_read_paused(&self, backpressure: JournalBackpressure) -> bool {
