@@ -10,14 +10,17 @@ use crate::cluster::script_run::{DONE_STEP_DETAILS_BYTES_MAX, DoneStep};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
     JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
-    PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, StepRequest, WaitFlagsLayout, Waits,
+    PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, ShapeRequest, StepRequest,
+    WaitFlagsLayout, Waits,
 };
 use crate::codec::{
     BoundedList, BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, FlaggedOption,
     LengthPrefixed, ZeroIsNone,
 };
+use crate::job::JobOptions;
 use crate::usage::UsageTotals;
 use crate::{Adjustment, JobEndState, RebalanceReason, layout, layouts};
+use std::sync::Arc;
 
 /// The on-disk encoding of values, which never changes once released.
 pub struct StoredFormat;
@@ -43,7 +46,7 @@ layouts! { StoredFormat;
     }
     struct PolicyChange {
         constraint, qos: FlaggedOption<LabelLayout>, reservation: FlaggedOption<LabelLayout>, licenses, queues: FlaggedOption<BoundedList<LabelLayout, 16>>,
-        has_default_time, array_lanes,
+        has_default_time: BeforeUnusedCount,
     }
     struct JobAnnotations { comment: AnnotationText, wckey: AnnotationText, command: AnnotationText, mail_user: AnnotationText, mail_on: MailEventsLayout }
     struct SchedulingInfo {
@@ -80,6 +83,13 @@ layouts! { StoredFormat;
     enum CronOverlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
 }
 
+/// The last field of a [`PolicyChange`]. An earlier release may have stored a number of lanes after it.
+struct BeforeUnusedCount;
+layout!(BeforeUnusedCount: Option<bool>, 2, |flag, w| StoredFormat::put(&(*flag, None::<u32>), w), |r| {
+    let (flag, _): (_, Option<u32>) = StoredFormat::get(r)?;
+    Ok(flag)
+});
+
 /// Flag in an accounting entry's stored `id`: the fields that were added after the first release follow the original
 /// ones.
 const ADDED_FIELDS_FLAG: u64 = 1 << 63;
@@ -111,6 +121,42 @@ impl ResourceRequest {
 
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         StoredFormat::from_bytes(bytes)
+    }
+
+    /// Whether [`Self::convert_stored_array`] may have work to do, so that the job's record must be decoded for it.
+    #[must_use]
+    pub fn may_have_lanes(&self) -> bool {
+        self.shape.is_none() && self.own_allocation.as_ref().is_some_and(|all| all.nodes.nodes_min > 1)
+    }
+
+    /// Gives each task of an array of an earlier release an allocation of its own. Such an array, if its tasks had
+    /// several nodes, asked for one allocation with the nodes of several tasks, its *lanes*. Other jobs stay as they are.
+    pub fn convert_stored_array(&mut self, options: &JobOptions) {
+        let has_lanes = options.array.is_some() && self.may_have_lanes();
+        let Some(all) = self.own_allocation.take_if(|_| has_lanes) else { return };
+        let mut policy = self.policy().clone();
+        let lanes = match std::mem::take(&mut policy.array_lanes) {
+            0 => options.ranks.max(1),
+            lanes => lanes,
+        };
+        self.policy = policy.into_shared();
+        let mut of_task = Arc::unwrap_or_clone(all);
+        of_task.nodes.nodes_min /= lanes;
+        let shape = ShapeRequest::from_equal_nodes(&of_task, self.scheduling.mem_bytes);
+        self.shape = Some(Arc::new(ShapeRequest { has_task_allocations: true, ..shape }));
+        self.nodes = of_task.nodes;
+        self.time_limit_ns = of_task.time_limit_ns;
+        self.convert_stored_size();
+    }
+
+    /// An array with lanes needed the cores of them all to start, and the stored changes of it say so too. The cells of
+    /// an array count each core of each task once, in every release.
+    pub fn convert_stored_size(&mut self) {
+        if self.has_task_allocations() {
+            let size = &mut self.scheduling;
+            let of_task = size.cells / u64::from(size.subtasks.max(1));
+            size.cores_min = size.cores_min.min(u32::try_from(of_task).unwrap_or(u32::MAX));
+        }
     }
 }
 

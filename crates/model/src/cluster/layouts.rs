@@ -196,7 +196,7 @@ layouts! { WireFormat;
     }
     struct PolicyChange {
         constraint, qos: FlaggedOption<LabelLayout>, reservation: FlaggedOption<LabelLayout>, licenses, queues: FlaggedOption<BoundedList<LabelLayout, QUEUES_MAX>>,
-        has_default_time, array_lanes,
+        has_default_time,
     }
     struct JobAnnotations { comment: AnnotationText, wckey: AnnotationText, command: AnnotationText, mail_user: AnnotationText, mail_on: MailEventsLayout }
     struct SchedulingInfo {

@@ -115,7 +115,7 @@ pub enum ClusterRecord {
     Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.
     Forgotten { job: JobId },
-    /// An allocation was requested; the client is notified once this is on disk.
+    /// An allocation without a job. Only read: the scheduler's start ends it.
     Allocation {
         /// The allocation's number, from the same sequence as job numbers.
         allocation: JobId,

@@ -23,12 +23,12 @@ pub enum JobKind {
 }
 
 impl JobKind {
-    /// The kind of a job with this request. `outer` is the request of the job that it is submitted into. An array with
-    /// neither a shape nor lanes shows only in its spec, and is not recognised here.
+    /// The kind of a job with this request. `outer` is the request of the job that it is submitted into. An array
+    /// without a shape shows only in its spec, and is not recognised here.
     #[must_use]
     pub fn of_request(request: &ResourceRequest, outer: Option<&ResourceRequest>) -> Self {
         let has_allocation = request.own_allocation.is_some();
-        if request.policy().array_lanes > 0 || (request.shape.is_some() && !has_allocation) {
+        if request.shape.is_some() && !has_allocation {
             return Self::Array;
         }
         if request.is_interactive() {

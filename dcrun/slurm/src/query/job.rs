@@ -271,12 +271,7 @@ pub(crate) fn node_request(job: &JobDetail) -> &NodeRequest {
 
 /// Returns the number of nodes that a job, or each task of an array, requests.
 pub(crate) fn requested_node_count(job: &JobDetail) -> u32 {
-    let lanes = if job.is_array && job.resource_request.shape.is_none() {
-        job.resource_request.policy().array_lanes_or(job.ranks)
-    } else {
-        1
-    };
-    (node_request(job).nodes_min / lanes).max(1)
+    node_request(job).nodes_min.max(1)
 }
 
 /// The values for the names of the files of a job, or of its task with this job number.

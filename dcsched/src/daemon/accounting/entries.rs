@@ -118,7 +118,7 @@ impl EntryBuilder<'_> {
             used.charged_ms = 0;
         }
         let mut nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(job).collect();
-        if wants.own_allocation.is_some() && !self.job_cache.is_array(job) {
+        if wants.own_allocation.is_some() {
             let first = super::measurements::node_of(&view, SubtaskId(0)).unwrap_or(NodeId::NONE);
             used = self.with_script_nodes(used, None, first);
             // As in Slurm, a script that ran again has the nodes of its last run.
@@ -273,7 +273,7 @@ impl EntryBuilder<'_> {
         // For a script that ended while its node was disconnected, the node knows the run time best.
         let is_late = self.reported.usage.age_ns > 0
             && self.aux_state.ledger.accounting_entry(job, JobId::NONE, 0).restarts == 0;
-        let is_one_script = view.resource_request().own_allocation.is_some() && !self.job_cache.is_array(job);
+        let is_one_script = view.resource_request().own_allocation.is_some();
         if is_one_script
             && (is_reinstated || is_late)
             && let Some((_, ran_ns)) = self.reported.run

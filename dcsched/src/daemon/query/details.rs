@@ -397,8 +397,7 @@ impl JobListing<'_> {
         now: Tick,
     ) -> Vec<JobRunDetail> {
         let wants = view.resource_request();
-        let at_once = wants.policy().array_lanes_or(at_once);
-        let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
+        let cores = wants.scheduling.cores_min;
         let mut runs = Vec::new();
         let jobs = self.core.jobs();
         let stopped_tasks = self.tasks_with_stopped_steps(view.id);

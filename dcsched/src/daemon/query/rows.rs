@@ -131,7 +131,7 @@ impl JobListing<'_> {
             },
             cores,
             nodes,
-            requested: view.resource_request().cores_and_nodes(is_array, outline.ranks),
+            requested: view.resource_request().cores_and_nodes(is_array),
             subtasks: self.job_cache.subtask_count(&view),
             subtasks_done: tally.done,
             cells: tally.cells,

@@ -68,7 +68,7 @@ impl SubmissionRemarks {
 /// The needs of a job's subtasks that follow from its queue.
 #[derive(Default, Debug)]
 pub struct QueueNeeds {
-    /// Set for an array whose tasks are plain subtasks.
+    /// Set for an array with a shape.
     pub of_array_task: Option<ArrayTaskNeed>,
     /// For the subtasks of any other job that ask for no memory.
     pub memory_rules: ShapeRules,
@@ -204,7 +204,8 @@ pub fn validate_submission(
     record: Result<JobRecord, HeaderError>,
     is_known: impl FnOnce(JobUuid) -> bool,
 ) -> Result<ValidatedSubmission, String> {
-    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs, mut remarks } = sent;
+    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, mut needs, mut remarks } =
+        sent;
     if bytes.len() > limits.bytes_max {
         let has = size::format_size(bytes.len() as u64);
         let most = size::format_size(limits.bytes_max as u64);
@@ -227,6 +228,12 @@ pub fn validate_submission(
         && record.options.failure.subtask_time_s.is_none();
     if gets_time {
         record.options.failure.subtask_time_s = limits.task_time_s;
+    }
+    // The crontabs of earlier releases keep their requests as they were installed.
+    resource_request.convert_stored_array(&record.options);
+    if resource_request.has_task_allocations() {
+        // The record of such an array, or of a resumed one, may name the cores and memory that allocations give.
+        needs.of_array_task = Some(ArrayTaskNeed { cores: 1, mem_bytes: 0 });
     }
     let gets_needs = needs.apply_to(&mut record);
     if gets_needs || gets_time {

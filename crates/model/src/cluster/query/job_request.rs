@@ -37,7 +37,7 @@ impl JobRequest {
     #[must_use]
     pub fn from_detail(job: &JobDetail) -> Self {
         let request = &job.resource_request;
-        let [cores, nodes] = request.cores_and_nodes(job.is_array, job.ranks);
+        let [cores, nodes] = request.cores_and_nodes(job.is_array);
         let parts = if job.runs_script() { nodes } else { job.ranks };
         let mut gpus = job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts);
         let mut memory_bytes = unless_zero(request.scheduling.mem_bytes.saturating_mul(parts.into()));

@@ -23,8 +23,7 @@ pub struct PolicyRequest {
     pub queues: Vec<String>,
     /// Set by the scheduler: the job's time limit is the default of the queue in which it starts.
     pub has_default_time: bool,
-    /// Set by the scheduler for an array whose allocation serves several tasks at a time: the number of array lanes.
-    /// May be lowered and raised again while the array is pending.
+    /// Only in requests of earlier releases, until [`super::resources::ResourceRequest::convert_stored_array`] has read it.
     pub array_lanes: u32,
 }
 
@@ -48,7 +47,6 @@ pub struct PolicyChange {
     pub licenses: Option<Licenses>,
     pub queues: Option<Vec<String>>,
     pub has_default_time: Option<bool>,
-    pub array_lanes: Option<u32>,
 }
 
 /// License names and counts, in the order given.
@@ -75,12 +73,6 @@ impl PolicyRequest {
     #[must_use]
     pub fn into_shared(self) -> Option<Arc<Self>> {
         (self != *Self::none()).then(|| Arc::new(self))
-    }
-
-    /// The number of array lanes, or `ranks` if the scheduler has set none. At least 1.
-    #[must_use]
-    pub fn array_lanes_or(&self, ranks: u32) -> u32 {
-        if self.array_lanes > 0 { self.array_lanes } else { ranks.max(1) }
     }
 
     #[must_use]
@@ -131,8 +123,15 @@ impl PolicyChange {
     /// A change that replaces every field of a policy request with that of `new`.
     #[must_use]
     pub fn replacing_all(new: &PolicyRequest) -> Self {
-        let PolicyRequest { constraint, qos, reservation, licenses, queues, has_default_time, array_lanes } =
-            new.clone();
+        let PolicyRequest {
+            constraint,
+            qos,
+            reservation,
+            licenses,
+            queues,
+            has_default_time,
+            array_lanes: _,
+        } = new.clone();
         Self {
             constraint: Some(constraint),
             qos: Some(qos),
@@ -140,7 +139,6 @@ impl PolicyChange {
             licenses: Some(licenses),
             queues: Some(queues),
             has_default_time: Some(has_default_time),
-            array_lanes: Some(array_lanes),
         }
     }
 
@@ -154,7 +152,7 @@ impl PolicyChange {
             licenses: new.licenses.unwrap_or(old.licenses),
             queues: new.queues.unwrap_or(old.queues),
             has_default_time: new.has_default_time.unwrap_or(old.has_default_time),
-            array_lanes: new.array_lanes.unwrap_or(old.array_lanes),
+            ..old
         }
     }
 }

@@ -135,14 +135,12 @@ impl ResourceRequest {
         !self.detached && self.no_requeue && self.own_allocation.is_some()
     }
 
-    /// The cores and nodes that a job with this many ranks asks for; for an array, those of each task.
+    /// The cores and nodes that a job asks for; for an array, those of each task.
     #[must_use]
-    pub fn cores_and_nodes(&self, is_array: bool, ranks: u32) -> [u32; 2] {
-        let has_allocation = self.own_allocation.is_some();
-        let lanes = if is_array && has_allocation { self.policy().array_lanes_or(ranks).max(1) } else { 1 };
-        let nodes = self.node_request().nodes_min / if self.shape.is_none() { lanes } else { 1 };
+    pub fn cores_and_nodes(&self, is_array: bool) -> [u32; 2] {
         let size = &self.scheduling;
-        [if is_array || has_allocation { size.cores_min / lanes } else { size.cores }, nodes.max(1)]
+        let cores = if is_array || self.own_allocation.is_some() { size.cores_min } else { size.cores };
+        [cores, self.node_request().nodes_min.max(1)]
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

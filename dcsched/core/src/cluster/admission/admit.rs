@@ -327,11 +327,10 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     if request.shape.is_some() && !is_script {
         return Err("only a script or an array can ask for a shape".to_owned());
     }
-    let has_lanes = is_array && options.ranks > 1 && has_allocation;
-    edit_policy_request(request, |policy| {
-        policy.has_default_time = false;
-        policy.array_lanes = if has_lanes { options.ranks } else { 0 };
-    });
+    if is_array && has_allocation {
+        return Err("an array cannot ask for one allocation for all its tasks".to_owned());
+    }
+    edit_policy_request(request, |policy| policy.has_default_time = false);
     if request.allocation.is_none() || has_allocation {
         multi_queue::retain_admitting_queues(tables, job, |tables, job| {
             admit_to_named_queue(tables, job)?;

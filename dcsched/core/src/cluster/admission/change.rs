@@ -192,9 +192,6 @@ impl Admission<'_> {
         } else if jobs.unfinished_tasks(id, Some(tasks)).is_empty() {
             return Err(format!("no such task of job {id} waits or runs: dcqueue -s {id} lists them").into());
         }
-        if held.is_some() || task_time_s.is_some() {
-            self.check_tasks_are_apart(id)?;
-        }
         if let Some(seconds) = task_time_s {
             self.check_task_time_limit(id, tasks, seconds)?;
         }
@@ -344,14 +341,6 @@ impl Cluster {
             if job.is_idle() && job.spec().options.failure.has_restart_files {
                 self.stop_remaining_steps(now, id, &format!("its script {id} was requeued"), out);
             }
-            return false;
-        }
-        if self.tables.allocations().has_array_lanes(id)
-            && self.unsynced_decisions.seq_of(|(job, _)| *job == id).is_some()
-        {
-            // Accounting looks up a task's nodes when its end is written, so the array lanes must last until that
-            // record is durable.
-            self.tables.journal.request_sync(out);
             return false;
         }
         self.tables.update_job_deadline(id, |live| live.time_limit_deadline = None);

@@ -264,7 +264,7 @@ impl Admission<'_> {
             return EligibleNodes {
                 only: None,
                 sizes: allocations.allocation_node_sizes(run),
-                node_count: allocations.node_count_of_run(run).unwrap_or(usize::MAX),
+                node_count: allocations.of_run(run).map_or(usize::MAX, |held| held.node_count()),
                 scope_text: " of its allocation",
             };
         }

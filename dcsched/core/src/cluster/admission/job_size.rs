@@ -58,10 +58,8 @@ impl Admission<'_> {
         let Some(demand) = self.submitted_demand(request, queue) else { return };
         let shape = self.expected_shape(request, &demand, queue);
         let cores = shape.iter().fold(0u32, |sum, node| sum.saturating_add(node.cores));
-        let has_allocation = request.own_allocation.is_some();
-        let runs_per_shape = if has_allocation { request.policy().array_lanes_or(options.ranks) } else { 1 };
         let shapes_at_once = match request.ranks_max {
-            _ if has_allocation => 1,
+            _ if request.own_allocation.is_some() => 1,
             Some(throttle) if options.array.is_some() => throttle,
             _ => options.ranks,
         };
@@ -69,7 +67,7 @@ impl Admission<'_> {
         scheduling.cores_min = cores;
         scheduling.cores = cores.saturating_mul(shapes_at_once);
         // Each run of the script counts as one cell on each of its cores.
-        scheduling.cells = u64::from(scheduling.subtasks) * u64::from(cores / runs_per_shape);
+        scheduling.cells = u64::from(scheduling.subtasks) * u64::from(cores);
         if request.shape.is_none() {
             return;
         }

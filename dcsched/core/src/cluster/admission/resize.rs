@@ -12,9 +12,11 @@ impl Jobs<'_> {
         self.durable.control.resized.contains(&id)
     }
 
-    /// Corrects the spec from a resized array's record: its tasks get their cores and memory from their allocations.
+    /// Corrects the spec from the record of an array whose tasks have got allocations since its submission. These give
+    /// them their cores and memory.
     pub(crate) fn with_present_size(self, id: JobId, mut spec: JobSpec) -> JobSpec {
-        if self.is_resized(id) && self.has_task_allocations(id) {
+        let is_sized = matches!(spec.needs.first(), Some(need) if need.cores > 1 || need.mem_bytes > 0);
+        if is_sized && self.has_task_allocations(id) {
             spec.needs =
                 spec.needs.iter().map(|need| SubtaskNeed { cores: 1, mem_bytes: 0, ..*need }).collect();
         }
@@ -62,9 +64,6 @@ impl Admission<'_> {
         match &spec.options.array {
             None if spec.options.items.is_some() => Ok(most),
             None => Err(format!("job {id} is not an array, and has no throttle")),
-            Some(_) if self.tables.jobs().allocation_of(id).is_some() => Err(format!(
-                "the tasks of job {id} share an allocation, whose throttle is fixed: submit it again"
-            )),
             Some(array) => Ok(if most == 0 { array.count() } else { most.min(array.count()) }),
         }
     }

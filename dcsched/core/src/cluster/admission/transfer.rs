@@ -2,7 +2,6 @@
 
 use super::multi_queue;
 use super::multi_queue::edit_policy_request;
-use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::policy::SECOND_NS;
@@ -95,17 +94,12 @@ pub(crate) fn changed_job_as_submission(
     let before = entry.resource_request.policy();
     let lists_queues = matches!(&change.policy, Some(policy) if policy.queues.is_some());
     edit_policy_request(&mut resource_request, |policy| {
-        // Only the scheduler sets `has_default_time` and `array_lanes`.
+        // Only the scheduler sets `has_default_time`.
         policy.has_default_time = false;
-        policy.array_lanes = before.array_lanes;
         if !named.queue.is_empty() && !lists_queues {
             policy.queues.clear();
         }
     });
-    if !tables.jobs().is_job_running(id) {
-        // The new queue has to admit all the lanes that the array may get back.
-        set_array_lanes(&mut resource_request, spec.options.ranks);
-    }
     if before.has_default_time && change.time_limit_ns.is_none() {
         Change { time_limit_ns: Some(0), ..Change::default() }.apply(&mut resource_request);
     }

@@ -1,5 +1,5 @@
 //! The life of a script's allocation, which gets all its nodes at once or nothing, and is held until the script or its
-//! time limit ends. A journal of an earlier release may also have allocations without a script.
+//! time limit ends.
 
 use super::node_cores;
 use super::table::AllocationKey;

@@ -4,7 +4,7 @@ use super::*;
 use crate::cluster::ClusterEvent;
 use crate::cluster::tests::{SECOND, TestCluster, documented_table, listed_attempt, spec};
 use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest};
-use dc_model::{JobUuid, Outcome, SubtaskId, exit};
+use dc_model::{JobUuid, Outcome, exit};
 
 fn node_request(count: u32) -> NodeRequest {
     NodeRequest { nodes_min: count, ..NodeRequest::default() }
@@ -94,57 +94,6 @@ fn exclusive_job_is_not_starved_by_later_jobs() {
     assert_eq!(others(&world), [b, b]);
     finish_on_node(&mut world, first, a);
     assert_eq!(world.nodes_of(exclusive), [a]);
-}
-
-#[test]
-fn stored_allocation_without_a_script_survives_restart_and_node_loss() {
-    let allocation = JobId(1);
-    let request = AllocationRequest {
-        nodes: node_request(1),
-        time_limit_ns: Some(100 * SECOND),
-        ..AllocationRequest::default()
-    };
-    let record =
-        ClusterRecord::Allocation { allocation, key: [1; 16], uid: 1000, resource_request: request.into() };
-    let mut before = TestCluster::from_journal(vec![record], 0);
-    before.add_node("a", 2);
-    let job = submit_into(&mut before, 2, &[1], allocation);
-    let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
-    let outside =
-        world.submit_with(3, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() });
-    let a = world.register("a", 2, 1);
-    world.step(ClusterEvent::AttemptsListed {
-        node: a,
-        job: JobUuid([2; 16]),
-        starter: 1,
-        held: vec![listed_attempt(0, 1, &[0], 0)],
-    });
-    world.step(ClusterEvent::ListingComplete { node: a });
-    world.sync();
-    assert_eq!(world.nodes_of(outside), [], "all cores are the allocation's");
-    let inside = submit_into(&mut world, 4, &[1], allocation);
-    assert_eq!(world.nodes_of(inside), [a]);
-    assert_eq!(world.launched[&(inside, SubtaskId(0))].2, dc_model::CpuSet::from_iter([1]), "the other core");
-    // The node is lost and comes back.
-    world.step(ClusterEvent::NodeDisconnected { node: a });
-    world.wait(70 * SECOND);
-    assert_eq!(world.node_state(a), "lost");
-    world.launched.clear();
-    world.register("a", 2, 2);
-    world.step(ClusterEvent::ListingComplete { node: a });
-    world.sync();
-    assert_eq!(
-        (world.nodes_of(job), world.nodes_of(inside), world.nodes_of(outside)),
-        (vec![a], vec![a], vec![])
-    );
-    // The allocation's time limit counts from when it first had its cores.
-    world.step(ClusterEvent::Heartbeat { node: a, number: 1 });
-    world.wait(30 * SECOND);
-    for id in [job, inside] {
-        world.end_attempt(id, 0, Outcome::Signalled(15));
-        assert_eq!(world.cluster.jobs().get(id).unwrap().status(), Some(exit::TIME_LIMIT));
-    }
-    assert_eq!(world.nodes_of(outside), [a]);
 }
 
 /// Submits a one-core script with an allocation of its own.

@@ -72,22 +72,11 @@ impl<'a> Allocations<'a> {
         if let Some(allocation) = self.of_run(run)
             && allocation.pools().len() == allocation.node_count()
         {
-            for (node, pool) in allocation.pools() {
-                if self.task_has_node(run.job, run.task, *node) {
-                    sizes.push((pool.carved_core_count(), pool.memory_bytes()));
-                }
+            for pool in allocation.pools().values() {
+                sizes.push((pool.carved_core_count(), pool.memory_bytes()));
             }
         }
         sizes
-    }
-
-    /// How many nodes a script or task holds or waits for. A task in a lane has its part of the array's nodes.
-    pub(crate) fn node_count_of_run(self, run: RunId) -> Option<usize> {
-        let allocation = self.of_run(run)?;
-        if allocation.key.is_own() && run.task.is_some() {
-            return Some(allocation.node_count() / self.array_lane_count(run.job) as usize);
-        }
-        Some(allocation.node_count())
     }
 
     /// How many nodes are left for a job that was submitted into `outer`; `None` if no loss limits it.
@@ -102,17 +91,20 @@ impl<'a> Allocations<'a> {
         if !allocation.has_lost_node() {
             return None;
         }
-        Some(allocation.holdings().filter(|held| self.is_allowed_by_lanes(id, held.node)).count())
+        Some(allocation.holdings().count())
     }
 
     /// Whether a node of an allocation belongs to the array task with this index. True for all nodes if `task` is
     /// `None`.
     #[must_use]
     pub fn task_has_node(self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
-        match self.of_task(RunId::new(id, task)) {
-            Some(allocation) => allocation.holding(node).is_some(),
-            None => self.is_in_lane_of_task(id, task, node),
-        }
+        self.of_task(RunId::new(id, task)).is_none_or(|allocation| allocation.holding(node).is_some())
+    }
+
+    /// False if a job was submitted by a task of an array, and the node is not one of that task's.
+    pub(crate) fn parent_task_has_node(self, id: JobId, node: NodeId) -> bool {
+        let jobs = self.tables.jobs();
+        jobs.outer_job(id).is_none_or(|array| self.task_has_node(array, jobs.array_task_of(id), node))
     }
 
     /// The CPUs that a running script or task has on one of its nodes; empty if it is not bound to CPUs.
@@ -214,9 +206,7 @@ impl<'a> Allocations<'a> {
         };
         let mut own = Vec::new();
         for held in allocation.holdings() {
-            if let Some(pool) = allocation.pools().get(&held.node)
-                && self.are_in_same_lane(script, node, held.node)
-            {
+            if let Some(pool) = allocation.pools().get(&held.node) {
                 let cores = pool.carved_core_count();
                 own.push(self.script_node(view, held.node, cores, Some(&held.share), held.devices.to_vec()));
             }
@@ -232,7 +222,7 @@ impl<'a> Allocations<'a> {
         if let Some(allocation) = self.of_run(RunId::new(array, task)) {
             others.extend(allocation.holdings().map(|held| held.node));
         }
-        others.retain(|node| *node != first && self.are_in_same_lane(array, first, *node));
+        others.retain(|node| *node != first);
         others.sort_by_key(|node| hostlist::natural_sort_key(self.tables.nodes().node_name(*node)));
         others.insert(0, first);
         others

@@ -28,6 +28,11 @@ impl Jobs<'_> {
     pub(crate) fn has_task_allocations(self, id: JobId) -> bool {
         matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.has_task_allocations())
     }
+
+    /// The index of the task that has submitted a job which is no step.
+    pub(crate) fn array_task_of(self, id: JobId) -> Option<u32> {
+        self.durable.jobs.get(&id)?.resource_request.array_task
+    }
 }
 
 /// Restores the allocations that the journal has. They get their cores on a node when it registers.
@@ -265,3 +270,7 @@ impl Cluster {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "task_allocations_tests.rs"]
+mod tests;

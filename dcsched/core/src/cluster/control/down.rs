@@ -87,8 +87,7 @@ fn outlives_node(tables: &Tables, target: Target, node: NodeId) -> bool {
     if let Some(subtask) = target.subtask {
         return tables.allocations().of_subtask(id, subtask).is_some();
     }
-    let Some(held) = jobs.allocation_cpus(id) else { return false };
-    held.contains_key(&node) && view.kind() != JobKind::Array
+    jobs.allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
 }
 
 /// Takes a down node from a script or task as soon as its steps there have ended, before the next step can get it.

@@ -1,7 +1,7 @@
 //! Holds of single tasks of an array. A task that runs is held when it next waits.
 
 use crate::cluster::request::Request;
-use crate::cluster::{Admission, ClusterAction, JobId, Jobs, Tables};
+use crate::cluster::{ClusterAction, JobId, Jobs, Tables};
 use dc_job::job::is_unfinished;
 use dc_model::SubtaskId;
 use dc_model::cluster::control::ControlRecord;
@@ -60,17 +60,6 @@ impl Jobs<'_> {
     pub(crate) fn held_tasks_text(self, id: JobId) -> Option<String> {
         self.task_holds(id, None).next()?;
         Some(format!("its waiting tasks are held: dcctl release {id} lets them begin"))
-    }
-}
-
-impl Admission<'_> {
-    /// Checks that the tasks of an array can be held or changed one by one.
-    pub(crate) fn check_tasks_are_apart(self, id: JobId) -> Result<(), String> {
-        if self.tables.jobs().allocation_of(id).is_some() {
-            Err(format!("the tasks of job {id} share an allocation: name the whole array, as {id}"))
-        } else {
-            Ok(())
-        }
     }
 }
 

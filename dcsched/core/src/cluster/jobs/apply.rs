@@ -8,7 +8,7 @@ use crate::cluster::nodes::outage;
 use crate::cluster::occupancy::{begin, end};
 use crate::cluster::priority::fair_share;
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables, Target};
+use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, JobRules, next_block_check};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobUuid, Rank, Record, SubtaskId, Tick};
@@ -51,10 +51,7 @@ pub(crate) fn release_cores(tables: &mut Tables, id: JobId, number: u32, release
     }
     tables.update_free_node(released.node);
     // The cores of a script's own pool are of use to no other job.
-    if !tables.allocations.has_own(id)
-        || tables.jobs().decoded_kind(id) == Some(JobKind::Array)
-        || tables.jobs.is_pending(id)
-    {
+    if !tables.allocations.has_own(id) || tables.jobs.is_pending(id) {
         tables.pass.request_pass();
     }
 }

@@ -1,7 +1,6 @@
 //! Running jobs: their actions, scripts, steps and ends.
 
 pub(super) mod apply;
-pub(super) mod array_lanes;
 pub(super) mod deadlines;
 pub(super) mod early_gather;
 pub(super) mod ended;

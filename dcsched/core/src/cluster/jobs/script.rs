@@ -3,7 +3,6 @@
 use super::step_failure;
 use crate::cluster::allocations::allocation;
 use crate::cluster::request::Request;
-use crate::cluster::state::entries::AllocationEntry;
 use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
@@ -73,19 +72,8 @@ impl Allocations<'_> {
         let is_unfit = live.is_held_back
             || held.missing_node_count() > 0
             || held.cpus_by_node.keys().any(is_bad)
-            || (entry.started_at.is_some() && self.has_had_its_turn(id, held));
+            || (entry.started_at.is_some() && self.tables.jobs().awaits_rerun(id));
         is_unfit && !self.is_moving_placeholder(id)
-    }
-
-    /// Whether a started script or array has to wait for nodes again before its next launch, though its nodes work.
-    fn has_had_its_turn(self, id: JobId, held: &AllocationEntry) -> bool {
-        let jobs = self.tables.jobs();
-        if jobs.decoded_kind(id) != Some(JobKind::Array) {
-            return jobs.awaits_rerun(id);
-        }
-        let rules = self.tables.rules();
-        held.cpus_by_node.keys().any(|node| rules.is_forbidden_by_policy(id, *node))
-            || self.could_add_lanes(id)
     }
 
     /// Whether a node that a script holds is not ready. A script starts on all its nodes or not at all.

@@ -109,6 +109,12 @@ impl Allocations<'_> {
         ids.into_iter().collect()
     }
 
+    /// The jobs that a task has submitted and that have not ended, without its srun steps.
+    fn jobs_of_task(self, array: JobId, index: u32) -> impl Iterator<Item = JobId> {
+        let inside = self.of_run(RunId::new(array, Some(index))).into_iter().flat_map(|held| held.jobs());
+        inside.copied().filter(move |id| self.tables.jobs().array_task_of(*id) == Some(index))
+    }
+
     /// The unfinished steps and other jobs in a job's own allocation, or in a task of an array.
     pub(crate) fn jobs_inside(self, Target { job, subtask }: Target) -> Vec<JobId> {
         let Some(subtask) = subtask else { return self.inner_jobs(job).collect() };

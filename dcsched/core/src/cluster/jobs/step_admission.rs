@@ -47,6 +47,21 @@ impl Admission<'_> {
         allocations.is_script_unreported(script, request.array_task)
     }
 
+    /// Refuses a job submitted by an array task that is not running, because nothing would end that job.
+    pub(crate) fn check_parent_task(self, request: &ResourceRequest) -> Result<(), String> {
+        let jobs = self.tables.jobs();
+        let Some(array) = request.allocation else { return Ok(()) };
+        match request.array_task {
+            Some(index) if jobs.placement_of(array, Some(index)).is_none() => {
+                Err(format!("task {array}_{index} does not run: submit the job from a running task"))
+            }
+            None if jobs.has_task_allocations(array) => {
+                Err("only a running task of an array can submit a job into it".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even
     /// if all were free.
     pub(crate) fn admit_step(self, job: &mut JobSubmission) -> Result<(), String> {

@@ -4,7 +4,7 @@
 use super::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{Effects, JobId, JobKind, NodeId, Tables};
+use crate::cluster::{Effects, JobId, NodeId, Tables};
 use dc_job::job::{Job, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{SubtaskId, Tick};
@@ -385,9 +385,6 @@ fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Optio
 
 /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
 fn steps_stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
-    if tables.jobs().decoded_kind(id) == Some(JobKind::Array) {
-        return None;
-    }
     let mut latest = None;
     for step in tables.allocations().inner_jobs(id) {
         let of_step = stalled_since(tables, step, node, since)?;

@@ -2,7 +2,7 @@
 
 use crate::cluster::nodes::downtime::JobDowntimes;
 use crate::cluster::priority::limits::ChargedLoad;
-use crate::cluster::{ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, Tables};
+use crate::cluster::{ClusterAction, Effects, JobId, NodeId, Nodes, Tables};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -169,10 +169,7 @@ pub(crate) fn credit_delayed_launch(tables: &mut Tables, now: Tick, id: JobId, o
     let Some(held) = tables.durable.allocations.get(&id) else { return };
     let Some(started_at) = held.started_at else { return };
     let ns = now.saturating_sub(started_at);
-    if ns >= TIME_LIMIT_DEFERRAL_NS
-        && tables.jobs().decoded_kind(id) != Some(JobKind::Array)
-        && !tables.allocations().has_moved_placeholder(id)
-    {
+    if ns >= TIME_LIMIT_DEFERRAL_NS && !tables.allocations().has_moved_placeholder(id) {
         tables.commit_record(ClusterRecord::Paused { job: id, until: now, ns }, out);
         tables.set_allocation_deadline(id);
     }

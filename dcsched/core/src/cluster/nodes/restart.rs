@@ -14,6 +14,7 @@ impl Cluster {
     pub(crate) fn on_start(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.downtime.on_start(now);
         await_nodes_that_were_up(&mut self.tables, now);
+        end_allocations_without_script(&mut self.tables, out);
         mend_torn_allocations(&mut self.tables, now, out);
         self.torn_gap_stop.mend(&mut self.tables, out);
         allocation::recover_allocations(&mut self.tables);
@@ -47,6 +48,16 @@ fn await_nodes_that_were_up(tables: &mut Tables, now: Tick) {
         if node_record.is_up {
             tables.nodes.await_report(now, id, lease_ns, &tables.config);
         }
+    }
+}
+
+/// Ends the allocations of earlier releases that have no job, or whose job is an array. The nodes were drained for the
+/// upgrade, so nothing runs in them.
+fn end_allocations_without_script(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    let ids = tables.durable.allocations.keys().copied();
+    let unused: Vec<_> = ids.filter(|id| tables.jobs().allocation_of(*id) != Some(*id)).collect();
+    for allocation in unused {
+        tables.commit_record(ClusterRecord::AllocationEnded { allocation }, out);
     }
 }
 

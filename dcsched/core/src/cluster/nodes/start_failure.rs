@@ -97,7 +97,7 @@ impl Placement<'_> {
             None => true,
         };
         let is_open = if is_inside {
-            tables.allocations().is_allowed_by_lanes(id, node)
+            tables.allocations().parent_task_has_node(id, node)
         } else {
             tables.nodes().is_node_in_service(node) && is_in_queue()
         };

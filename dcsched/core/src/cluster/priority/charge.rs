@@ -126,8 +126,7 @@ impl<'a> JobMeter<'a> {
             return Some(self.bill_sum(all));
         }
         let nodes = tables.allocations().own(id).into_iter().flat_map(|own| self.of_allocation(own));
-        let lane = nodes.filter(|(node, _)| tables.allocations().are_in_same_lane(id, first, *node));
-        let held = self.bill_sum(lane.map(|(_, amounts)| amounts));
+        let held = self.bill_sum(nodes.map(|(_, amounts)| amounts));
         if held.cores > 0 {
             return Some(held);
         }

@@ -112,7 +112,7 @@ impl Allocations<'_> {
     /// disconnected, too.
     pub(super) fn runs_held(self, id: JobId) -> u64 {
         if let Some(holds) = self.tables.jobs().allocation_cpus(id) {
-            return if holds.is_empty() { 0 } else { self.array_lane_count(id).into() };
+            return (!holds.is_empty()).into();
         }
         if self.tables.allocations.has_any_of_tasks(id) {
             return self.of_job(id).count() as u64;
@@ -245,7 +245,7 @@ impl Admission<'_> {
             // A rank with several subtasks needs the memory of them all.
             amounts.mem_bytes = amounts.mem_bytes.max(gang_memory_bytes(spec));
         }
-        amounts.runs = request.policy().array_lanes.max(1).into();
+        amounts.runs = 1;
         if let Some(demand) = &demand
             && (demand.request.has_gres() || demand.request.is_exclusive)
         {
@@ -278,7 +278,7 @@ impl Admission<'_> {
 impl Queues<'_> {
     /// Whether a job is an array whose tasks get their cores one by one.
     pub(crate) fn is_scheduled_per_task(self, id: JobId) -> bool {
-        self.tables.jobs().decoded_kind(id) == Some(JobKind::Array) && !self.tables.allocations.has_own(id)
+        self.tables.jobs().decoded_kind(id) == Some(JobKind::Array)
     }
 
     /// What the limits on each job count of a job. Each task of an array has these limits to itself.
@@ -291,13 +291,7 @@ impl Queues<'_> {
 
     /// The fewest runs that a job adds when it starts anything.
     pub(crate) fn min_runs_to_start(self, id: JobId) -> u64 {
-        if self.is_scheduled_per_task(id) {
-            1
-        } else if self.tables.allocations().runs_held(id) > 0 {
-            0
-        } else {
-            self.tables.allocations().array_lane_count(id).into()
-        }
+        (self.is_scheduled_per_task(id) || self.tables.allocations().runs_held(id) == 0).into()
     }
 
     /// The least that a job must be allowed to add in order to start anything.

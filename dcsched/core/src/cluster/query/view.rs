@@ -47,19 +47,18 @@ impl<'a> JobView<'a> {
         self.entry.record.bytes()
     }
 
-    /// After a restart, an array with neither a shape nor lanes is known as one only once it has been decoded.
+    /// After a restart, an array without a shape is known as one only once it has been decoded.
     #[must_use]
     pub fn kind(&self) -> JobKind {
         self.entry.kind
     }
 
-    /// As [`JobKind::runs_script`], but false for an array without an allocation of its own that is undecoded or has
-    /// ended.
+    /// As [`JobKind::runs_script`], but false for an array that is undecoded or has ended.
     #[must_use]
     pub fn is_script(&self) -> bool {
         match self.kind() {
             JobKind::Script | JobKind::Interactive => true,
-            JobKind::Array => self.job().is_some() || self.resource_request().own_allocation.is_some(),
+            JobKind::Array => self.job().is_some(),
             JobKind::Step | JobKind::Nested | JobKind::Gather | JobKind::Direct => false,
         }
     }

@@ -78,16 +78,13 @@ impl SchedulingPolicy {
 
     /// Why the site cannot give a job its licenses.
     pub(crate) fn license_refusal_reason(&self, request: &PolicyRequest) -> Option<String> {
-        let lanes = u64::from(request.array_lanes.max(1));
         for (name, count) in request.licenses.iter() {
             let Some(license) = self.licenses.iter().find(|license| license.name == name) else {
                 return Some(format!("license {name} is not in dc.toml"));
             };
-            let needed = count * lanes;
-            if needed > license.count {
-                let tasks = if lanes > 1 { format!(" for {lanes} tasks at a time") } else { String::new() };
+            if count > license.count {
                 let existing = there_are(license.count);
-                return Some(format!("the job needs {needed} of license {name}{tasks}, and {existing}"));
+                return Some(format!("the job needs {count} of license {name}, and {existing}"));
             }
         }
         None

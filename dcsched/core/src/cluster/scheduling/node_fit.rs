@@ -54,7 +54,7 @@ impl Placement<'_> {
         }
         move |node| {
             if is_inside {
-                if !tables.allocations().is_allowed_by_lanes(id, node) {
+                if !tables.allocations().parent_task_has_node(id, node) {
                     return false;
                 }
             } else if let Some(held) = held

@@ -5,7 +5,7 @@ use super::eligibility::{AwaitedLimits, BlockedScope, JobEligibility, PromisedUs
 use super::placement::PlacementResult;
 use super::{eligibility, licenses};
 use crate::cluster::allocations::replacement;
-use crate::cluster::jobs::{array_lanes, early_gather, step};
+use crate::cluster::jobs::{early_gather, step};
 use crate::cluster::moves::{ahead, gaps};
 use crate::cluster::preemption::claims::VictimStage;
 use crate::cluster::preemption::preemptor::PreemptionScope;
@@ -248,10 +248,6 @@ impl Cluster {
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> Result<PlacementResult, BlockedScope> {
-        if self.tables.allocations().waits_for_all_lanes(priority_key.id) {
-            self.ensure_job_decoded(now, priority_key.id, out);
-            array_lanes::adjust_array_lanes(&mut self.tables, priority_key.id, scan_budget, out);
-        }
         for reservation in self.tables.rules().open_attracting_reservations(priority_key) {
             set_eligibility(&mut self.tables, priority_key, awaited)?;
             self.tables.pass.enter_reservation(reservation);

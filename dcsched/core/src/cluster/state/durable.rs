@@ -4,7 +4,6 @@
 use super::entries::{AllocationEntry, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState};
 use super::incidents::JobIncidents;
 use super::job_records::JobRecordBases;
-use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::tables::job_map::JobMap;
 use crate::cluster::{JobId, JobKind, NodeId, RenameJobFn};
@@ -91,17 +90,19 @@ impl DurableClusterState {
                 if self.job_by_uuid.contains_key(uuid) {
                     return refused("a job's uuid appears twice");
                 }
-                let replayed = if self.defers_decoding {
-                    None
-                } else {
-                    spec(resource_request, record).map(initial_replay_state)
-                };
+                let mut resource_request = resource_request.clone();
+                let needs_spec = !self.defers_decoding || resource_request.may_have_lanes();
+                let spec = if needs_spec { spec(&resource_request, record) } else { None };
+                if let Some(spec) = &spec {
+                    resource_request.convert_stored_array(&spec.options);
+                }
+                let replayed = spec.filter(|_| !self.defers_decoding).map(initial_replay_state);
                 let entry = JobEntry {
                     uuid: *uuid,
                     key: *key,
                     uid: *uid,
-                    kind: self.kind_of(resource_request),
-                    resource_request: resource_request.clone(),
+                    kind: self.kind_of(&resource_request),
+                    resource_request,
                     record: self.record_bases.store(*uid, record.clone()),
                     incidents: None,
                     started_at: None,
@@ -303,7 +304,6 @@ impl DurableClusterState {
                 }
                 self.allocation_mut(*allocation)?.cpus_by_node.insert(*node, cpus.clone());
                 self.placed_allocations.insert(*allocation);
-                self.assign_lane_positions(*allocation);
             }
             ClusterRecord::TaskHolds { job, subtask, holdings } if holdings.is_empty() => {
                 self.task_holdings.remove(&(*job, *subtask));
@@ -317,7 +317,6 @@ impl DurableClusterState {
             }
             ClusterRecord::AllocationBegan { allocation, at } => {
                 self.allocation_mut(*allocation)?.started_at = Some(*at);
-                self.assign_lane_positions(*allocation);
             }
             ClusterRecord::AllocationFreed { allocation } => {
                 self.allocation_mut(*allocation)?.is_freed = true
@@ -437,11 +436,8 @@ impl DurableClusterState {
 
     fn apply_change(&mut self, id: JobId, change: &Change) -> Result<(), ClusterReplayError> {
         let entry = self.jobs.get_mut(&id).ok_or(UNKNOWN_JOB_ERROR)?;
-        if let Some(lanes) = change.ticket.as_ref().and(change.policy.as_ref()).and_then(|it| it.array_lanes)
-        {
-            set_array_lanes(&mut entry.resource_request, lanes);
-        }
         change.apply(&mut entry.resource_request);
+        entry.resource_request.convert_stored_size();
         if let Some(seconds) = change.task_time_s {
             self.tasks.on_array_time_limit(id, seconds);
         }
@@ -455,18 +451,6 @@ impl DurableClusterState {
             held.request = request;
         }
         Ok(())
-    }
-
-    /// Assigns an array lane position to each node without one, if the allocation is a started array's.
-    fn assign_lane_positions(&mut self, id: JobId) {
-        let Some(held) = self.allocations.get_mut(&id).filter(|held| held.started_at.is_some()) else {
-            return;
-        };
-        if self.jobs.get(&id).is_some_and(|entry| entry.resource_request.scheduling.subtasks > 1) {
-            let name = |node: NodeId| self.nodes.get(&node).map_or("", |node_record| &node_record.name);
-            held.positions
-                .assign_missing_positions(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
-        }
     }
 
     /// The kind of a job that is about to be inserted, as far as its request shows it.
@@ -513,7 +497,6 @@ impl DurableClusterState {
             self.placed_allocations.insert(id);
         }
         self.allocations.insert(id, entry);
-        self.assign_lane_positions(id);
     }
 
     /// The allocations that hold CPUs of a node, in the order of their numbers.
@@ -539,6 +522,13 @@ impl DurableClusterState {
     }
 
     fn allocation_mut(&mut self, allocation: JobId) -> Result<&mut AllocationEntry, ClusterReplayError> {
+        // The journal of a converted array goes on to describe its one allocation, which the scheduler's start ends.
+        if let Some(array) = self.jobs.get(&allocation)
+            && array.resource_request.has_task_allocations()
+        {
+            let unused = || Box::new(AllocationEntry::new(array.key, array.uid, Default::default()));
+            self.allocations.entry(allocation).or_insert_with(unused);
+        }
         self.allocations
             .get_mut(&allocation)
             .map(Box::as_mut)

@@ -3,7 +3,6 @@
 use super::incidents::{JobIncidents, PreemptionHistory};
 use super::interruptions::ScriptInterruptions;
 use super::job_records::StoredJobRecord;
-use crate::cluster::jobs::array_lanes::ArrayLanePositions;
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
@@ -96,8 +95,6 @@ pub(crate) struct AllocationEntry {
     pub shares: BTreeMap<NodeId, HoldingShare>,
     /// The number of nodes of the shape that the allocation got.
     pub shape_nodes: Option<u32>,
-    /// Positions of an array's nodes in its array lanes; empty for other allocations, and before the start.
-    pub positions: ArrayLanePositions,
 }
 
 impl AllocationEntry {
@@ -113,7 +110,6 @@ impl AllocationEntry {
             devices: BTreeMap::new(),
             shares: BTreeMap::new(),
             shape_nodes: None,
-            positions: ArrayLanePositions::default(),
         }
     }
 
@@ -122,7 +118,6 @@ impl AllocationEntry {
         self.devices.remove(&node);
         self.shares.remove(&node);
         self.shape_nodes.take_if(|_| self.started_at.is_none() && self.cpus_by_node.is_empty());
-        self.positions.remove(node);
     }
 
     /// When the allocation's time limit ends.

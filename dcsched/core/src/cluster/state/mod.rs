@@ -9,6 +9,8 @@ pub(super) mod job_records;
 pub(super) mod live_job;
 pub(super) mod live_node;
 pub(super) mod node_shares;
+#[cfg(test)]
+mod old_tests;
 pub(super) mod resource_amount;
 pub(super) mod script_steps;
 mod sharded_gpus;

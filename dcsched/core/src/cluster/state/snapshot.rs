@@ -3,7 +3,6 @@
 use super::durable::DurableClusterState;
 use super::entries::{AllocationEntry, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState};
 use super::live_job::{JobStateRef, LiveJob};
-use crate::cluster::jobs::array_lanes::ArrayLanePositions;
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::{Cluster, ClusterConfig, JobId, NodeId};
 use dc_job::job::{self, JobSpec};
@@ -131,12 +130,17 @@ impl Cluster {
         let mut get_record = super::job_records::job_record_decoder();
         for _ in 0..r.count(54)? {
             let ((id, uuid), (key, uid)): ((JobId, _), _) = StoredFormat::get(r)?;
-            let resource_request: Box<ResourceRequest> = LengthPrefixed::<StoredFormat>::get(r)?;
+            let mut resource_request: Box<ResourceRequest> = LengthPrefixed::<StoredFormat>::get(r)?;
             let record = if version > SNAPSHOT_VERSION_2 {
                 get_record(r)?
             } else {
                 durable.record_bases.store(uid, r.bytes()?.into())
             };
+            if resource_request.may_have_lanes()
+                && let Some(spec) = spec(&resource_request, &record.bytes())
+            {
+                resource_request.convert_stored_array(&spec.options);
+            }
             let (started_at, end) =
                 if version > SNAPSHOT_VERSION_1 { read_job_times(r)? } else { (None, None) };
             let incidents = if version > SNAPSHOT_VERSION_2 { StoredFormat::get(r)? } else { None };
@@ -258,22 +262,16 @@ impl Cluster {
 }
 
 layout!(StoredFormat: AllocationEntry, 37 + <StoredFormat as ByteLayout<AllocationRequest>>::BYTES_MIN,
-|AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, shares, shape_nodes, positions }, w| {
-    // Until a node is lost, the positions follow from the names.
-    let has_positions = *has_lost_node && !positions.is_empty();
+|AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, shares, shape_nodes }, w| {
     StoredFormat::put(&(*key, *uid), w);
     StoredFormat::put(request, w);
     w.u8(u8::from(started_at.is_some())
         | u8::from(*is_freed) << 1
         | u8::from(*has_lost_node) << 2
-        | u8::from(has_positions) << 3
         | u8::from(shape_nodes.is_some()) << 4);
     w.u64(started_at.unwrap_or(0));
     StoredFormat::put(cpus_by_node, w);
     StoredFormat::put(devices, w);
-    if has_positions {
-        StoredFormat::put(positions, w);
-    }
     if let Some(count) = shape_nodes {
         w.u32(*count);
         StoredFormat::put(shares, w);
@@ -284,9 +282,12 @@ layout!(StoredFormat: AllocationEntry, 37 + <StoredFormat as ByteLayout<Allocati
     let (bits @ 0..=31, at) = (r.u8()?, r.u64()?) else { return Err(DecodeError::Invalid("allocation")) };
     let (started_at, is_freed, has_lost_node) = ((bits & 1 != 0).then_some(at), bits & 2 != 0, bits & 4 != 0);
     let (cpus_by_node, devices) = StoredFormat::get(r)?;
-    let positions = if bits & 8 != 0 { StoredFormat::get(r)? } else { ArrayLanePositions::default() };
+    if bits & 8 != 0 {
+        // An earlier release has stored which lane of an array each node is in.
+        let _: BTreeMap<NodeId, u32> = StoredFormat::get(r)?;
+    }
     let (shape_nodes, shares) = if bits & 16 != 0 { (Some(r.u32()?), StoredFormat::get(r)?) } else { Default::default() };
-    Ok(AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, shares, shape_nodes, positions })
+    Ok(AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, shares, shape_nodes })
 });
 
 layout!(StoredFormat: NodeRecord, 9,

@@ -35,6 +35,16 @@ fn script_request(nodes_min: u32) -> ResourceRequest {
     ResourceRequest { own_allocation: Some(holds.into()), detached: true, ..ResourceRequest::default() }
 }
 
+/// The request of a script on two nodes, or with several tasks that of an array whose tasks have two nodes each.
+fn two_node_request(tasks: u32) -> ResourceRequest {
+    if tasks == 1 {
+        return script_request(2);
+    }
+    let shape =
+        ShapeRequest { nodes_min: 2, nodes_max: 2, has_task_allocations: true, ..ShapeRequest::default() };
+    ResourceRequest { shape: Some(shape.into()), detached: true, ..ResourceRequest::default() }
+}
+
 impl TestCluster {
     fn with_pausing_leases(mut self) -> Self {
         let lease_terms = LeaseTerms { on_expiry: LeaseExpiryAction::Pause, outage_max_ns: 5000 * SECOND };
@@ -334,11 +344,11 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
         SchedulingPolicy::default(),
         SiteCalendar { open_windows, ..SiteCalendar::default() },
     ))));
-    let job = world.submit_batch(1, 2, script_request(2));
+    let job = world.submit_batch(1, 2, two_node_request(2));
     world.advance_seconds(20, &[NodeId(1), NodeId(2)]);
     assert!(!world.has_stopped());
     world.end_attempt(job, 0, Outcome::Exited(0));
-    assert_eq!((world.nodes_of(job), world.held_nodes(job)), (vec![], vec![]));
+    assert_eq!((world.nodes_of(job), world.cluster.allocations().allocation_cores(job).count()), (vec![], 0));
     world.advance_seconds(30, &[NodeId(1), NodeId(2)]);
     world.end_attempt(job, 1, Outcome::Exited(0));
     assert_eq!(

@@ -1,6 +1,6 @@
 //! Tests of scripts whose srun steps lose a node.
 
-use super::{SECOND, TestCluster, script_request, spec};
+use super::{SECOND, TestCluster, script_request, spec, two_node_request};
 use crate::cluster::{ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId};
 use dc_model::cluster::{Change, Hold, NodeRequest, ResourceRequest, StepRequest};
 use dc_model::job::Array;
@@ -120,7 +120,7 @@ fn script_stopped_after_mpirun_lost_a_node_does_not_complete() {
 fn surviving_step_tasks_get_sigterm_and_end_before_rerun() {
     for (tasks, lost, left) in [(1, 1, 2), (1, 2, 1), (2, 1, 2), (2, 2, 1)] {
         let mut world = TestCluster::with_nodes(3);
-        let job = world.submit_batch(1, tasks, script_request(2));
+        let job = world.submit_batch(1, tasks, two_node_request(tasks));
         (0..tasks - 1).for_each(|task| world.end_attempt(job, task, Outcome::Exited(0)));
         let step = world.srun(job, (tasks > 1).then_some(1), &[NodeId(1), NodeId(2)]);
         world.advance_seconds(80, &[NodeId(left), NodeId(3)]);
@@ -139,17 +139,12 @@ fn surviving_step_tasks_get_sigterm_and_end_before_rerun() {
 
 #[test]
 fn step_of_lost_task_neither_overlaps_nor_stops_the_rerun() {
-    // Two tasks at a time, so the array as a whole is not requeued.
     let mut world = TestCluster::with_nodes(5);
     let decoded = DecodedSubmission::from_spec(
         spec(&[1, 1]).with_options(|options| options.array = Array::from_indices(vec![0, 1]).ok()),
     );
-    let request = ResourceRequest {
-        nodes: NodeRequest { ranks_per_node: 1, ..NodeRequest::default() },
-        ..script_request(4)
-    };
-    let job = world.submit_decoded(&[1, 1], request, decoded);
-    let step = world.srun(job, Some(0), &[NodeId(1), NodeId(3)]);
+    let job = world.submit_decoded(&[1, 1], two_node_request(2), decoded);
+    let step = world.srun(job, Some(0), &[NodeId(1), NodeId(2)]);
     world.advance_seconds(80, &[NodeId(2), NodeId(3), NodeId(4), NodeId(5)]);
     let has_met = world.has_rerun(job);
     world.end_by_ordered_stop(step, 1);
@@ -280,7 +275,7 @@ fn a_script_that_ends_before_its_step_fails_unless_its_user_has_stopped_the_step
     for (tasks, node) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
         for (is_cancelled, state) in [(false, JobEndState::Failed), (true, JobEndState::Completed)] {
             let mut world = TestCluster::with_nodes(2);
-            let job = world.submit_batch(1, tasks, script_request(2));
+            let job = world.submit_batch(1, tasks, two_node_request(tasks));
             (0..tasks - 1).for_each(|task| world.end_attempt(job, task, Outcome::Exited(0)));
             let step = world.srun(job, (tasks > 1).then_some(1), &[NodeId(node)]);
             if is_cancelled {

@@ -2,7 +2,7 @@
 
 use crate::cluster::tests::{ARRAY_RECORD_TAG, SECOND, TestCluster, listed_attempt, spec};
 use crate::cluster::{Cluster, ClusterAction, ClusterEvent, JobId, NodeId};
-use dc_model::cluster::{AllocationRequest, NodeRequest, ResourceRequest};
+use dc_model::cluster::{NodeRequest, ResourceRequest, ShapeRequest};
 use dc_model::{JobUuid, Outcome, SubtaskId};
 
 const NODE_NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
@@ -16,10 +16,10 @@ fn with_nodes(count: usize) -> TestCluster {
 
 /// Submits an array with indices from 0, of which two tasks run at a time.
 fn submit_array(world: &mut TestCluster, tasks: u8, no_requeue: bool) -> JobId {
-    let nodes = NodeRequest { nodes_min: 4, ..NodeRequest::default() };
+    let shape =
+        ShapeRequest { nodes_min: 2, nodes_max: 2, has_task_allocations: true, ..ShapeRequest::default() };
     let request = ResourceRequest {
-        own_allocation: Some(AllocationRequest { nodes, cores: 1, ..AllocationRequest::default() }.into()),
-        nodes: NodeRequest { ranks_per_node: 1, ..NodeRequest::default() },
+        shape: Some(shape.into()),
         detached: true,
         no_requeue,
         ..ResourceRequest::default()
@@ -46,11 +46,6 @@ fn lose_node(world: &mut TestCluster, lost: NodeId) {
     others.into_iter().for_each(|node| world.step(ClusterEvent::Heartbeat { node, number: 1 }));
     world.wait(2 * SECOND);
     assert_eq!(world.node_state(lost), "lost");
-}
-
-fn drain(world: &mut TestCluster, node: NodeId, drain: bool) {
-    world.step(ClusterEvent::Drain { node, drain, reason: String::new() });
-    world.sync();
 }
 
 /// Restarts the scheduler. The nodes that were up report what they run.
@@ -80,29 +75,15 @@ fn is_killed(world: &TestCluster, key: u8) -> bool {
     world.actions.iter().any(kills)
 }
 
-/// The nodes of each running task.
-fn nodes_by_task(world: &TestCluster, array: JobId) -> Vec<Vec<NodeId>> {
-    let lane = |first| {
-        world
-            .cluster
-            .allocations()
-            .nodes_of_script(array, None, first)
-            .into_iter()
-            .map(|it| it.node)
-            .collect()
-    };
-    world.nodes_of(array).into_iter().map(lane).collect()
-}
-
 #[test]
-fn job_of_array_task_runs_in_its_lane_and_ends_with_the_task() {
+fn job_of_array_task_runs_on_its_nodes_and_ends_with_the_task() {
     for restarts in [false, true] {
         let mut world = with_nodes(4);
         let array = submit_array(&mut world, 3, false);
         let first = world.submit_with(2, &[1; 4], request_in_task(array, 0));
-        assert_eq!(world.nodes_of(first), [NodeId(1), NodeId(3)]);
+        assert_eq!(world.nodes_of(first), [NodeId(1), NodeId(2)]);
         let second = world.submit_with(3, &[1; 4], request_in_task(array, 1));
-        assert_eq!(world.nodes_of(second), [NodeId(2), NodeId(4)]);
+        assert_eq!(world.nodes_of(second), [NodeId(3), NodeId(4)]);
         let waiting = world.submit_with(4, &[1], request_in_task(array, 0));
         let wide = ResourceRequest {
             nodes: NodeRequest { nodes_min: 3, ..NodeRequest::default() },
@@ -129,12 +110,12 @@ fn the_job_of_a_lost_task_is_killed_and_not_restarted() {
         let job = world.submit_with(2, &[1; 2], request_in_task(array, 0));
         lose_node(&mut world, NodeId(1));
         assert!(is_killed(&world, 2));
-        assert_eq!(world.nodes_of(job), [NodeId(3)]);
+        assert_eq!(world.nodes_of(job), [NodeId(2)]);
         assert!(!world.launched.contains_key(&(array, SubtaskId(0))), "the rerun waits for the job");
         let &(_, left) = world.launched.keys().find(|(id, _)| *id == job).unwrap();
         world.end_by_ordered_stop(job, left.0);
         let rerun = world.launched.get(&(array, SubtaskId(0))).map(|it| it.0);
-        assert_eq!(rerun, (!no_requeue).then_some(NodeId(5)));
+        assert_eq!(rerun, (!no_requeue).then_some(NodeId(2)));
     }
 }
 
@@ -163,58 +144,4 @@ fn a_step_out_of_memory_fails_only_its_own_run_of_a_task() {
         let job = world.cluster.jobs().decoded_job(array).unwrap();
         assert_eq!(job.durable().subtasks[0].failures, u32::from(lacks_again));
     }
-}
-
-#[test]
-fn replacement_node_joins_the_array_lane_that_lost_one() {
-    let mut world = with_nodes(5);
-    let array = submit_array(&mut world, 4, false);
-    let job = world.submit_with(2, &[1; 2], request_in_task(array, 0));
-    lose_node(&mut world, NodeId(3));
-    assert_eq!(world.nodes_of(job), [NodeId(1), NodeId(5)]);
-    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(5)], [NodeId(2), NodeId(4)]]);
-    let mut world = restart(&world);
-    world.end_attempt(array, 1, Outcome::Exited(0));
-    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(5)], [NodeId(2), NodeId(4)]]);
-}
-
-#[test]
-fn array_continues_in_fewer_lanes_after_node_loss() {
-    let mut world = with_nodes(4);
-    let array = submit_array(&mut world, 4, false);
-    lose_node(&mut world, NodeId(1));
-    world.end_attempt(array, 1, Outcome::Exited(0));
-    for _ in 0..3 {
-        world = restart(&world);
-        assert_eq!(nodes_by_task(&world, array), [[NodeId(2), NodeId(3)]]);
-        let task = world.launched.keys().next().unwrap().1.0;
-        world.end_attempt(array, task, Outcome::Exited(0));
-    }
-    assert_eq!(world.cluster.jobs().get(array).unwrap().status(), Some(0));
-}
-
-#[test]
-fn array_regains_lanes_when_drained_node_resumes() {
-    let mut world = with_nodes(4);
-    drain(&mut world, NodeId(4), true);
-    let array = submit_array(&mut world, 4, false);
-    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(2)]]);
-    let mut world = restart(&world);
-    drain(&mut world, NodeId(4), false);
-    world.end_attempt(array, 0, Outcome::Exited(0));
-    assert_eq!(nodes_by_task(&world, array), [[NodeId(1), NodeId(3)], [NodeId(2), NodeId(4)]]);
-}
-
-#[test]
-fn last_array_task_waits_for_nodes_of_one_lane_only() {
-    let mut world = with_nodes(5);
-    let array = submit_array(&mut world, 3, false);
-    world.submit_with(2, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() });
-    drain(&mut world, NodeId(4), true);
-    (0..2).for_each(|task| world.end_attempt(array, task, Outcome::Exited(0)));
-    assert_eq!(
-        nodes_by_task(&world, array),
-        [[NodeId(1), NodeId(2)]],
-        "four nodes are in service, and one of them is busy"
-    );
 }
