@@ -186,11 +186,8 @@ impl<'a> Admission<'a> {
     /// Gives a step the queue, account, QOS, reservation and licenses of its allocation. The step keeps its own
     /// constraint.
     fn inherit_allocation_policy(self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
-        // An allocation of an earlier release may have no job.
-        let outer: &ResourceRequest = match self.tables.durable.jobs.get(&outer) {
-            Some(entry) => &entry.resource_request,
-            None => &ResourceRequest::default(),
-        };
+        let Some(entry) = self.tables.jobs().require_entry(outer) else { return Ok(()) };
+        let outer = &entry.resource_request;
         request.scheduling.queue = outer.scheduling.queue.clone();
         request.scheduling.account = outer.scheduling.account.clone();
         let Some(asked) = request.policy.take() else { return Ok(()) };

@@ -223,8 +223,7 @@ impl Cluster {
         {
             self.dependencies.end_waits_for_epilogs(&mut self.tables.effects(out), previous);
         }
-        if let Err(id) = ended::forget_previous_run(&mut self.tables, job.uuid, job.uid, out) {
-            let text = format!("the same job has not ended yet: dcrun --attach {id} follows it");
+        if let Err(text) = ended::forget_previous_run(&mut self.tables, job.uuid, job.uid, out) {
             out.push(ClusterAction::Refused { request, status: exit::ALREADY_RUNNING, text });
             return;
         }

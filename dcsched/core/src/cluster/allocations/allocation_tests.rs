@@ -143,6 +143,29 @@ fn script_shares_cores_with_its_steps_and_ends_its_allocation() {
 }
 
 #[test]
+fn a_script_is_neither_forgotten_nor_resumed_before_its_allocation_has_ended() {
+    let mut world = TestCluster::new();
+    world.cluster.tables.config.ended_retention_ns = 0;
+    world.cluster.tables.config.ended_jobs_max = 0;
+    world.add_node("a", 2);
+    let script = submit_script(&mut world, 1, 1, 2, None);
+    let left = submit_into(&mut world, 2, &[1], script);
+    world.end_attempt(script, 0, Outcome::Exited(3));
+    world.wait(5 * SECOND);
+    assert_eq!(world.cluster.jobs().get(script).unwrap().status(), Some(3));
+    let resumed = crate::cluster::jobs::ended::forget_previous_run(
+        &mut world.cluster.tables,
+        JobUuid([1; 16]),
+        1000,
+        &mut Vec::new(),
+    );
+    assert!(resumed.unwrap_err().contains("still being stopped"));
+    world.end_attempt(left, 0, Outcome::Signalled(15));
+    world.wait(SECOND);
+    assert!(world.cluster.jobs().get(script).is_none());
+}
+
+#[test]
 fn script_waiting_for_nodes_can_be_cancelled() {
     let mut world = TestCluster::new();
     let (a, b) = (world.add_node("a", 1), world.add_node("b", 1));

@@ -15,7 +15,6 @@ pub(super) fn carve(tables: &mut Tables, key: AllocationKey, node: NodeId) {
     tables.update_free_node(node);
     let Some(allocation) = tables.allocations.get_mut(key) else { return };
     if key.is_own()
-        && tables.durable.jobs.contains_key(&key.job)
         && let Some(live_node) = tables.nodes.require_live(node)
     {
         // The script's memory is a limit, and is not counted a second time.

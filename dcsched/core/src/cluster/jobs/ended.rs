@@ -3,6 +3,7 @@
 use super::{file_protection, resume};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::stop_notes;
+use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict;
 use crate::cluster::state::entries::{JobEntry, ReplayedJobState};
 use crate::cluster::state::job_records::StoredJobRecord;
@@ -216,7 +217,7 @@ fn shorten_script(tables: &mut Tables, id: JobId) {
 }
 
 /// Shortens and forgets the ended jobs that are too old, and then those for which their users have no room. This pauses
-/// at a job that `is_awaited`.
+/// at a job that `is_awaited`. A job is kept while it has an allocation, which is never without its job.
 pub(crate) fn expire_ended_jobs(
     tables: &mut Tables,
     now: Tick,
@@ -233,7 +234,10 @@ pub(crate) fn expire_ended_jobs(
         && since.saturating_add(tables.config.ended_retention_ns) <= now
         && !is_awaited(id)
     {
-        if tables.config.ended_retention_ns > 0 && tables.jobs().awaits_its_scripts_rerun(id) {
+        if tables.allocations.has_any(id) {
+            // The time lies ahead, so that this loop ends even if ended jobs are not retained.
+            tables.jobs.ended_mut().update(id, |job| job.since = now + SECOND_NS);
+        } else if tables.config.ended_retention_ns > 0 && tables.jobs().awaits_its_scripts_rerun(id) {
             tables.jobs.ended_mut().update(id, |job| job.since = now);
         } else {
             forget_job_and_files(tables, id, out);
@@ -243,7 +247,7 @@ pub(crate) fn expire_ended_jobs(
     while let Some(eviction) = tables.jobs.ended_mut().next_eviction(limit) {
         match eviction {
             Eviction::Shorten(id) => shorten_script(tables, id),
-            Eviction::Forget(id) if is_awaited(id) => break,
+            Eviction::Forget(id) if is_awaited(id) || tables.allocations.has_any(id) => break,
             Eviction::Forget(id) => forget_job_and_files(tables, id, out),
         }
     }
@@ -276,19 +280,20 @@ fn forget_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
 /// Forgets the previous run of a job that its user resubmits to resume it.
 ///
 /// # Errors
-/// The number of the job with this UUID, if it has not ended or is another user's.
+/// The refusal, if the job with this UUID has not ended, is another user's, or still has an allocation.
 pub(crate) fn forget_previous_run(
     tables: &mut Tables,
     uuid: JobUuid,
     uid: u32,
     out: &mut Vec<ClusterAction>,
-) -> Result<(), JobId> {
+) -> Result<(), String> {
     let Some(id) = tables.durable.job_by_uuid.get(&uuid).copied() else { return Ok(()) };
-    if !matches!(tables.jobs().require_entry(id), Some(entry) if entry.uid == uid) {
-        return Err(id);
+    let is_own = matches!(tables.jobs().require_entry(id), Some(entry) if entry.uid == uid);
+    if !is_own || tables.jobs.ended().get(id).is_none() {
+        return Err(format!("the same job has not ended yet: dcrun --attach {id} follows it"));
     }
-    if tables.jobs.ended().get(id).is_none() {
-        return Err(id);
+    if tables.allocations.has_any(id) {
+        return Err(super::ended_requeue::still_stopping(id));
     }
     forget_job(tables, id, out);
     Ok(())

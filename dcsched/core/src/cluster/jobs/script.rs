@@ -64,8 +64,7 @@ impl Allocations<'_> {
         if held.started_at.is_none() {
             return false;
         }
-        // An allocation of an earlier release may have no job.
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
+        let Some(entry) = self.tables.jobs().require_entry(id) else { return false };
         let Some(live) = self.tables.jobs.live(id) else { return false };
         let nodes = self.tables.nodes();
         let is_bad = |node: &NodeId| !nodes.is_node_in_service(*node) || nodes.has_node_refused(*node, id);

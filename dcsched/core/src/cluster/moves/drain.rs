@@ -193,8 +193,7 @@ impl MovingDrains {
     fn reason_not_to_stop(&self, tables: &Tables, key: Target) -> Option<StayReason> {
         let jobs = tables.jobs();
         let id = key.job;
-        // An allocation of an earlier release has no job.
-        let Some(view) = jobs.get(id) else { return Some(StayReason::Interactive) };
+        let view = jobs.require(id)?;
         if view.kind() == JobKind::Interactive {
             return Some(StayReason::Interactive);
         }

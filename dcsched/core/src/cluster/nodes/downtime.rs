@@ -166,8 +166,7 @@ impl JobDowntimes {
         let Some(live_node) = tables.nodes.live(node) else { return };
         let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
         for &id in &live_node.jobs {
-            // An allocation of an earlier release has no job.
-            let Some(live) = tables.jobs.live(id) else { continue };
+            let Some(live) = tables.jobs.require_live(id) else { continue };
             if live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)) {
                 self.suspect_stall(tables, id, since, tables.queues().charged_load(id));
             }
@@ -212,9 +211,8 @@ impl JobDowntimes {
         node: NodeId,
         since: Tick,
     ) {
-        // An allocation of an earlier release has no job.
-        let Some(entry) = effects.durable.jobs.get(&id) else { return };
-        let Some(live) = effects.jobs.live(id) else { return };
+        let Some(entry) = effects.jobs().require_entry(id) else { return };
+        let Some(live) = effects.jobs.require_live(id) else { return };
         let Some(job) = &live.job else { return };
         let Some(started_at) = entry.started_at else { return };
         if entry.end.is_some() {

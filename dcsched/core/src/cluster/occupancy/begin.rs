@@ -219,8 +219,7 @@ fn add_occupancy(
     node: NodeId,
     needs_prolog: bool,
 ) -> Option<OccupancyKey> {
-    // An allocation of an earlier release has no job.
-    let view = tables.jobs().get(job)?;
+    let view = tables.jobs().require(job)?;
     let uuid = view.uuid();
     let uid = view.uid();
     let number = tables.occupancies.next_number(tables.queue_index.now());

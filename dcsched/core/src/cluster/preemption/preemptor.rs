@@ -40,9 +40,8 @@ pub(crate) enum PreemptionScope {
 
 impl PreemptionState {
     pub(crate) fn preemption_scope(&mut self, effects: &mut Effects<'_>, id: JobId) -> PreemptionScope {
-        // An allocation of an earlier release has no job.
-        let Some(entry) = effects.durable.jobs.get(&id) else { return PreemptionScope::Nothing };
-        let Some(live) = effects.jobs.live(id) else { return PreemptionScope::Nothing };
+        let Some(entry) = effects.jobs().require_entry(id) else { return PreemptionScope::Nothing };
+        let Some(live) = effects.jobs.require_live(id) else { return PreemptionScope::Nothing };
         if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || effects.jobs().is_barred_from_preempting(id) {
             return PreemptionScope::Nothing;
         }

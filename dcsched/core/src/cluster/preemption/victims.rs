@@ -278,7 +278,7 @@ fn preemptible_units(
         if !may_preempt && !has_victims {
             continue;
         }
-        // An allocation of an earlier release has no job.
+        // The queue index may still list a job that has just been forgotten.
         let Some(view) = tables.jobs().get(id) else { continue };
         let is_leaving = tables.jobs().is_being_stopped(id);
         // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it then.

@@ -96,7 +96,7 @@ impl Queues<'_> {
     /// Since when a job has waited for nothing but cores.
     pub(crate) fn eligible_since(self, id: JobId) -> Tick {
         let index = &self.tables.queue_index;
-        // An allocation of an earlier release has no job.
+        // The queue index may still list a job that has just been forgotten.
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return index.now() };
         let request = &entry.resource_request;
         index.waiting_since(id).max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))

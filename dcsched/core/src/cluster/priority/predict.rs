@@ -3,7 +3,6 @@
 
 use super::policy::SECOND_NS;
 use crate::cluster::scheduling::releases::{EndBasis, ExpectedRelease};
-use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{ClusterAction, JobId, Jobs, Queues, Tables, Target};
@@ -176,19 +175,10 @@ impl<'a> Queues<'a> {
         }
     }
 
-    /// When a whole job on so many cores is expected to end. `entry` is `None` for an allocation without a job.
-    fn expected_job_end(
-        self,
-        id: JobId,
-        entry: Option<&JobEntry>,
-        cores: u64,
-        started_at: Tick,
-        basis: EndBasis,
-    ) -> Tick {
+    /// When a whole job on so many cores is expected to end.
+    fn expected_job_end(self, id: JobId, cores: u64, started_at: Tick, basis: EndBasis) -> Tick {
         let now = self.tables.queue_index.now();
-        if let Some(entry) = entry
-            && entry.end.is_some()
-        {
+        if self.tables.jobs().require_entry(id).is_none_or(|entry| entry.end.is_some()) {
             return now + 1;
         }
         self.job_duration(id, cores).by(basis).expected_end(started_at, now)
@@ -200,8 +190,7 @@ impl<'a> Queues<'a> {
         let mut task_length = None;
         for allocation in self.tables.allocations().of_job(id) {
             let end = if allocation.target() == Some(Target::whole(id)) {
-                let entry = self.tables.durable.jobs.get(&id);
-                self.expected_job_end(id, entry, u64::MAX, self.time_limit_start(id), basis)
+                self.expected_job_end(id, u64::MAX, self.time_limit_start(id), basis)
             } else if let Some(number) = allocation.script_share()
                 && let Some(live) = self.tables.jobs.require_live(id)
                 && let Some(share) = live.node_shares.get(number)
@@ -223,7 +212,7 @@ impl<'a> Queues<'a> {
 
     fn add_releases_of_node_shares(self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
         let now = self.tables.queue_index.now();
-        // The queue index may still list a job that has just been forgotten, or a freed allocation without a job.
+        // The queue index may still list a job that has just been forgotten.
         let Some(live) = self.tables.jobs.live(id) else { return };
         let Some(entry) = self.tables.durable.jobs.get(&id) else { return };
         let is_exclusive = entry.resource_request.nodes.exclusive;
@@ -234,13 +223,8 @@ impl<'a> Queues<'a> {
         } else {
             None
         };
-        let job_end = self.expected_job_end(
-            id,
-            Some(entry),
-            live.peak_cores.into(),
-            entry.started_at.unwrap_or(now),
-            basis,
-        );
+        let job_end =
+            self.expected_job_end(id, live.peak_cores.into(), entry.started_at.unwrap_or(now), basis);
         let has_gres = matches!(&live.job, Some(job) if !job.spec().options.resources.is_empty());
         for (_, share) in live.node_shares.iter() {
             let end = match subtask_length {

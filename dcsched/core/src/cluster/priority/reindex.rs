@@ -10,30 +10,20 @@ use super::queue_index::{IndexedJob, SKIPPED_JOBS_MAX, update_subqueue_head};
 use crate::cluster::scheduling::licenses;
 use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{ClusterAction, JobId, JobKind, Queues, Tables};
-use dc_model::cluster::ResourceRequest;
 use std::cmp::Reverse;
 
 impl Queues<'_> {
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
     fn load_of_job(self, id: JobId, subqueue: &Subqueue) -> JobLoad {
         let tables = self.tables;
-        let entry = tables.durable.jobs.get(&id);
-        let mut is_nested = false;
-        if !tables.allocations.has_any(id) {
-            let is_unfinished = matches!(tables.jobs.live(id), Some(live) if live.ended_at.is_none());
-            if !is_unfinished {
-                return JobLoad::default();
-            }
-            is_nested = matches!(entry, Some(entry) if entry.resource_request.allocation.is_some());
+        let is_unfinished = matches!(tables.jobs.live(id), Some(live) if live.ended_at.is_none());
+        if !is_unfinished && !tables.allocations.has_any(id) {
+            return JobLoad::default();
         }
-        let queued = match entry {
-            Some(entry) => QueuedAmounts::of_request(
-                &entry.resource_request,
-                entry.record.len(),
-                self.submitted_count(id, entry),
-            ),
-            None => QueuedAmounts { jobs: 1, submitted: 1, ..QueuedAmounts::default() },
-        };
+        let Some(entry) = tables.jobs().require_entry(id) else { return JobLoad::default() };
+        let request = &entry.resource_request;
+        let is_nested = request.allocation.is_some() && !tables.allocations.has_any(id);
+        let queued = QueuedAmounts::of_request(request, entry.record.len(), self.submitted_count(id, entry));
         let held = if is_nested { HeldLoad::default() } else { self.held_load_of_job(id, subqueue) };
         JobLoad { queued, held }
     }
@@ -204,31 +194,24 @@ fn update_indexed_job(
 }
 
 fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
+    let entry = tables.durable.jobs.get(&id)?;
+    let request = &entry.resource_request;
+    let is_step = matches!(tables.jobs().allocation_of(id), Some(outer) if outer != id);
+    let order = UserOrder { top_rank: Reverse(request.top_rank), nice: request.nice };
     let mut is_queue_undecided = None;
-    let mut is_step = false;
-    let mut order = UserOrder::default();
-    let subqueue = if let Some(entry) = tables.durable.jobs.get(&id) {
-        let request = &entry.resource_request;
-        is_step = matches!(tables.jobs().allocation_of(id), Some(outer) if outer != id);
-        order = UserOrder { top_rank: Reverse(request.top_rank), nice: request.nice };
-        let mut subqueues = Vec::new();
-        if !request.policy().queues.is_empty() {
-            is_queue_undecided = Some(tables.jobs().is_queue_undecided(id));
-            for queue in tables.admission().candidate_queues(id) {
-                subqueues.push(tables.queue_index.ensure_subqueue_in(queue, entry.uid, request));
-            }
+    let mut subqueues = Vec::new();
+    if !request.policy().queues.is_empty() {
+        is_queue_undecided = Some(tables.jobs().is_queue_undecided(id));
+        for queue in tables.admission().candidate_queues(id) {
+            subqueues.push(tables.queue_index.ensure_subqueue_in(queue, entry.uid, request));
         }
-        if subqueues.len() > 1 {
-            tables.queue_index.pending.set_other_subqueues(id, subqueues.split_off(1));
-        }
-        match subqueues.first() {
-            Some(first) => *first,
-            None => tables.queue_index.ensure_subqueue(entry.uid, request),
-        }
-    } else {
-        // An allocation of an earlier release has no job.
-        let uid = tables.durable.allocations.get(&id)?.uid;
-        tables.queue_index.ensure_subqueue(uid, &ResourceRequest::default())
+    }
+    if subqueues.len() > 1 {
+        tables.queue_index.pending.set_other_subqueues(id, subqueues.split_off(1));
+    }
+    let subqueue = match subqueues.first() {
+        Some(first) => *first,
+        None => tables.queue_index.ensure_subqueue(entry.uid, request),
     };
     Some(IndexedJob {
         subqueue,

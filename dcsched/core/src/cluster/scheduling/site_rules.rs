@@ -13,20 +13,13 @@ use dc_model::notify::NOTIFY_KEY_PREFIX;
 impl<'a> SiteRules<'a> {
     /// The fewest cores that a job can take now.
     pub(crate) fn min_cores_to_start(self, id: JobId) -> u64 {
-        let entry = self.tables.durable.jobs.get(&id);
+        let Some(entry) = self.tables.durable.jobs.get(&id) else { return 1 };
+        let cores_min = u64::from(entry.resource_request.scheduling.cores_min);
         if let Some(held) = self.tables.durable.allocations.get(&id) {
-            let node_count = held.node_count() as u64;
-            let all = match entry {
-                Some(entry) => u64::from(entry.resource_request.scheduling.cores_min),
-                // An allocation of an earlier release has no job.
-                None => u64::from(held.request.cores.max(1)) * node_count,
-            };
-            return all * held.missing_node_count() as u64 / node_count;
+            return cores_min * held.missing_node_count() as u64 / held.node_count() as u64;
         }
-        if let Some(entry) = entry
-            && entry.resource_request.has_task_allocations()
-        {
-            return entry.resource_request.scheduling.cores_min.into();
+        if entry.resource_request.has_task_allocations() {
+            return cores_min;
         }
         let Some(live) = self.tables.jobs.live(id) else { return 1 };
         let nodes = u64::from(self.tables.placement().nodes_needed(id));

@@ -71,12 +71,9 @@ fn ample_nodes_wanted(request: &NodeRequest, asked: &ShapeRequest) -> usize {
 }
 
 impl<'a> Jobs<'a> {
-    /// The names of nodes that a job, or an allocation without a job, is restricted to.
+    /// The names of nodes that a job is restricted to.
     pub(crate) fn node_request_of(self, id: JobId) -> Option<&'a NodeRequest> {
-        match self.durable.allocations.get(&id) {
-            Some(held) => Some(&held.request.nodes),
-            None => Some(&self.durable.jobs.get(&id)?.resource_request.nodes),
-        }
+        Some(self.durable.jobs.get(&id)?.resource_request.node_request())
     }
 }
 
@@ -101,17 +98,11 @@ impl Placement<'_> {
     /// All that a script or one task of an array asks for.
     pub(crate) fn whole_shape_request(self, id: JobId) -> Option<ShapeRequest> {
         let held = self.tables.durable.allocations.get(&id);
-        let mut mem_bytes = 0;
-        // An allocation of an earlier release has no job.
-        if let Some(entry) = self.tables.durable.jobs.get(&id) {
-            if let Some(shape) = entry.resource_request.shape.as_deref()
-                && (held.is_some() || shape.has_task_allocations)
-            {
-                return Some(shape.clone());
-            }
-            mem_bytes = entry.resource_request.scheduling.mem_bytes;
+        let request = &self.tables.durable.jobs.get(&id)?.resource_request;
+        match request.shape.as_deref() {
+            Some(shape) if held.is_some() || shape.has_task_allocations => Some(shape.clone()),
+            _ => Some(ShapeRequest::from_equal_nodes(&held?.request, request.scheduling.mem_bytes)),
         }
-        Some(ShapeRequest::from_equal_nodes(&held?.request, mem_bytes))
     }
 
     /// What a waiting script or the next task of an array asks for, in the queue in which it is being scheduled. For a
