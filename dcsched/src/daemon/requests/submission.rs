@@ -229,8 +229,13 @@ pub fn validate_submission(
     if gets_time {
         record.options.failure.subtask_time_s = limits.task_time_s;
     }
-    // The crontabs of earlier releases keep their requests as they were installed.
-    resource_request.convert_stored_array(&record.options);
+    // The crontabs of earlier releases keep their requests as they were installed, with the memory only in the record.
+    if resource_request.may_have_lanes()
+        && let Some(task) = record.subtasks.iter().next()
+    {
+        resource_request.scheduling.mem_bytes = task.mem_bytes;
+        resource_request.convert_stored_array(&record.options);
+    }
     if resource_request.has_task_allocations() {
         // The record of such an array, or of a resumed one, may name the cores and memory that allocations give.
         needs.of_array_task = Some(ArrayTaskNeed { cores: 1, mem_bytes: 0 });

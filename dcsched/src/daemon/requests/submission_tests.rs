@@ -1,7 +1,7 @@
 //! Invalid submissions are refused with one line each, before anything is kept.
 
 use super::*;
-use dc_model::cluster::PolicyRequest;
+use dc_model::cluster::{AllocationRequest, NodeRequest, PolicyRequest};
 use dc_model::job::JobSubtasks;
 use dc_model::job::RunInputs;
 
@@ -35,6 +35,22 @@ fn checked(record: &JobRecord, request: Box<ResourceRequest>) -> Result<Validate
         subtasks_left: 10,
     };
     check_bytes(limits, request, dc_spool::job::encode(record), false)
+}
+
+#[test]
+fn an_array_with_lanes_from_an_old_crontab_gets_an_allocation_for_each_task() {
+    let mut record = record();
+    record.subtasks = record.subtasks.map(|task| Subtask { cores: 8, mem_bytes: 1 << 30, ..task });
+    (record.options.ranks, record.options.array) = (2, dc_model::job::Array::parse("1-3").ok());
+    let nodes = NodeRequest { nodes_min: 6, ..NodeRequest::default() };
+    let mut request = request();
+    request.own_allocation =
+        Some(AllocationRequest { nodes, cores: 8, ..AllocationRequest::default() }.into());
+    let submission = checked(&record, request).unwrap().submission;
+    let shape = submission.resource_request.shape.unwrap();
+    assert_eq!((shape.nodes_min, shape.cpus_per_task, shape.has_task_allocations), (3, 8, true));
+    assert_eq!(shape.memory, MemoryRequest::PerNode(1 << 30));
+    assert!(submission.decoded.spec().needs.iter().all(|need| (need.cores, need.mem_bytes) == (1, 0)));
 }
 
 #[test]
