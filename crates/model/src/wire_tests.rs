@@ -328,3 +328,15 @@ fn invalid_frame_lengths_are_rejected() {
         assert!(buffer.next_frame().is_err());
     }
 }
+
+#[test]
+fn starter_messages_have_the_bytes_of_this_protocol() {
+    let mut lines = Vec::new();
+    for message in sample_to_starter_messages() {
+        message.encode(lines.push_mut(Vec::new()));
+    }
+    for message in sample_from_starter_messages() {
+        message.encode(lines.push_mut(Vec::new()));
+    }
+    crate::cluster::tests::assert_bytes_of_protocol("wire_golden.hex", lines);
+}

@@ -146,3 +146,10 @@ fn oversized_or_unsafe_data_messages_are_rejected() {
     body.extend(u32::MAX.to_le_bytes());
     assert!(DataRequest::decode(0xa0, &body).is_err());
 }
+
+#[test]
+fn data_messages_have_the_bytes_of_this_protocol() {
+    let requests = sample_requests().into_iter().map(|m| [vec![m.kind()], m.body()].concat());
+    let replies = sample_replies().into_iter().map(|m| [vec![m.kind()], m.body()].concat());
+    super::tests::assert_bytes_of_protocol("cluster/data_golden.hex", requests.chain(replies));
+}

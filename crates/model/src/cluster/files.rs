@@ -4,7 +4,7 @@
 //! An entry is `HASH:KIND:NAME`, and `/` separates entries: SHA-256 in 64 lower-case hexadecimal digits, `f`
 //! for a file or `k` for the kernel itself, and a name without a slash.
 
-use std::fmt::Write;
+use data_encoding::HEXLOWER;
 
 /// File name for a job's domain that came from a pipe. No user file has this name.
 pub const PIPED_DOMAIN_FILE_NAME: &str = ".dc-domain";
@@ -24,29 +24,11 @@ pub struct JobFile {
 
 #[must_use]
 pub fn hash_to_hex(hash: &[u8; 32]) -> String {
-    hash.iter().fold(String::with_capacity(64), |mut text, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    HEXLOWER.encode(hash)
 }
 
 fn hash_from_hex(text: &str) -> Option<[u8; 32]> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let mut out = [0; 32];
-    let bytes = text.as_bytes();
-    if bytes.len() != 64 {
-        return None;
-    }
-    let (pairs, _) = bytes.as_chunks();
-    for (out, &[high, low]) in out.iter_mut().zip(pairs) {
-        *out = digit(high)? << 4 | digit(low)?;
-    }
-    Some(out)
+    HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 /// Whether a file may have this name: a single path component that is not a temporary name.

@@ -84,7 +84,7 @@ mod data_tests;
 #[cfg(test)]
 mod filled_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// Environment variable set for daemons that another batch system may suspend on all nodes at once; their leases
 /// outlast the suspension.

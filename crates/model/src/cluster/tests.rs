@@ -488,3 +488,26 @@ fn cluster_messages_round_trip() {
         ToPeer::decode,
     );
 }
+
+/// Compares messages with a file below `src`, which also seeds the fuzz targets.
+pub(crate) fn assert_bytes_of_protocol(file: &str, lines: impl IntoIterator<Item = Vec<u8>>) {
+    let path = format!("{}/src/{file}", env!("CARGO_MANIFEST_DIR"));
+    let text = String::from_iter(lines.into_iter().map(|line| data_encoding::HEXLOWER.encode(&line) + "\n"));
+    if std::env::var_os("DC_REWRITE").is_some() {
+        std::fs::write(&path, &text).unwrap();
+    }
+    let advice = "raise PROTOCOL if a release has it, and set DC_REWRITE=1";
+    assert_eq!(text, std::fs::read_to_string(path).unwrap(), "{advice}");
+}
+
+#[test]
+fn cluster_messages_have_the_bytes_of_this_protocol() {
+    let mut lines = Vec::new();
+    lines.extend(sample_from_node_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
+    lines.extend(sample_to_node_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
+    lines.extend(sample_from_client_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
+    lines.extend(sample_to_client_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
+    lines.extend(sample_from_peer_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
+    lines.extend(sample_to_peer_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
+    assert_bytes_of_protocol("cluster/golden.hex", lines);
+}

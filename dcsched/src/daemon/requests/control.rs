@@ -5,7 +5,6 @@ use super::caller::{Caller, Reply};
 use super::operator::{MOVE_LINES_MAX, find_nodes, nodes_line};
 use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::Permission;
-use crate::daemon::nodes::NodeLinks;
 use crate::daemon::providers::NodeProviders;
 use crate::daemon::text::sanitize_line;
 use dc_config::CheckpointStorage;
