@@ -4,8 +4,10 @@
 #![allow(unsafe_code)]
 
 use dc_model::syntax::escape::{escape_controls, escaped};
-use nix::libc::{self, c_int, c_void};
-use std::ffi::{CStr, CString};
+use libloading::os::unix::{Library, RTLD_GLOBAL, RTLD_LOCAL, RTLD_NOW};
+use nix::libc;
+use std::ffi::{CStr, c_int};
+use std::mem::ManuallyDrop;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -41,7 +43,7 @@ pub struct LibraryError(pub String);
 /// A loaded library. It is never unloaded.
 #[derive(Debug)]
 pub struct LoadedLibrary {
-    handle: *mut c_void,
+    library: ManuallyDrop<Library>,
     name: &'static str,
 }
 
@@ -61,7 +63,7 @@ impl LibrarySpec {
         let mut refusal = None;
         for file in files {
             match self.open_with_dependency(&file) {
-                Ok(handle) => return Ok(LoadedLibrary { handle, name }),
+                Ok(library) => return Ok(LoadedLibrary { library, name }),
                 Err(LibraryLoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
                 Err(LibraryLoadError::NotFound) => {}
             }
@@ -90,8 +92,8 @@ impl LibrarySpec {
 
     /// Loads a library file; if the loader rejects it, loads its dependency and tries again. The dependency is loaded
     /// only after a failure: its symbols would replace those of a build that has its own.
-    fn open_with_dependency(&self, file: &Path) -> Result<*mut c_void, LibraryLoadError> {
-        let opened = open(file, libc::RTLD_LOCAL);
+    fn open_with_dependency(&self, file: &Path) -> Result<ManuallyDrop<Library>, LibraryLoadError> {
+        let opened = open(file, RTLD_LOCAL);
         let (Err(LibraryLoadError::Refused(_)), Some(dependency)) = (&opened, &self.dependency) else {
             return opened;
         };
@@ -102,8 +104,8 @@ impl LibrarySpec {
             dependency.versions,
             near.chain(library_search_dirs()).collect(),
         );
-        if files.iter().any(|file| open(file, libc::RTLD_GLOBAL).is_ok()) {
-            return open(file, libc::RTLD_LOCAL);
+        if files.iter().any(|file| open(file, RTLD_GLOBAL).is_ok()) {
+            return open(file, RTLD_LOCAL);
         }
         opened
     }
@@ -136,25 +138,22 @@ pub enum LibraryLoadError {
     Refused(String),
 }
 
-/// Loads a shared library with `dlopen`, by path or by a name that the system looks up. `scope` is `RTLD_LOCAL` or
+/// Loads a shared library for good, by path or by a name that the system looks up. `scope` is `RTLD_LOCAL` or
 /// `RTLD_GLOBAL`.
-fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> {
-    let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LibraryLoadError::NotFound)?;
-    if name.as_bytes().contains(&b'/') && !file.exists() {
+fn open(file: &Path, scope: c_int) -> Result<ManuallyDrop<Library>, LibraryLoadError> {
+    if file.as_os_str().as_bytes().contains(&b'/') && !file.exists() {
         return Err(LibraryLoadError::NotFound);
     }
-    // SAFETY: a C string.
-    let handle = unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | scope) };
-    if !handle.is_null() {
-        return Ok(handle);
-    }
-    // SAFETY: after a failure dlerror has a text for this thread, and strerror has one for each known number.
-    let [reason, no_file] = unsafe {
-        [libc::dlerror(), libc::strerror(libc::ENOENT)]
-            .map(|it| CStr::from_ptr(it).to_string_lossy().into_owned())
+    // SAFETY: the library's initializers are trusted as its functions are.
+    let reason = match unsafe { Library::open(Some(file), RTLD_NOW | scope) } {
+        Ok(library) => return Ok(ManuallyDrop::new(library)),
+        Err(libloading::Error::DlOpen { source }) => source.to_string(),
+        Err(error) => error.to_string(),
     };
+    // SAFETY: strerror has a text for each known number, in the language that the loader uses.
+    let no_file = unsafe { CStr::from_ptr(libc::strerror(libc::ENOENT)) }.to_string_lossy();
     // The reason begins with the name of what is missing, which may be a library that this one needs.
-    let is_missing = reason.starts_with(&format!("{}: ", file.display())) && reason.ends_with(&no_file);
+    let is_missing = reason.starts_with(&format!("{}: ", file.display())) && reason.ends_with(&*no_file);
     Err(if is_missing { LibraryLoadError::NotFound } else { LibraryLoadError::Refused(reason) })
 }
 
@@ -164,13 +163,7 @@ impl LoadedLibrary {
     /// # Errors
     /// Distinguishes a missing file from an unusable one.
     pub fn open_global(name: &'static str, file: &Path) -> Result<Self, LibraryLoadError> {
-        Ok(Self { handle: open(file, libc::RTLD_GLOBAL)?, name })
-    }
-
-    #[must_use]
-    pub fn symbol(&self, name: &CStr) -> Option<*mut c_void> {
-        // SAFETY: the handle is open, and the name a C string.
-        Some(unsafe { libc::dlsym(self.handle, name.as_ptr()) }).filter(|address| !address.is_null())
+        Ok(Self { library: open(file, RTLD_GLOBAL)?, name })
     }
 
     /// # Safety
@@ -178,13 +171,12 @@ impl LoadedLibrary {
     ///
     /// # Errors
     /// When the library lacks the function.
-    pub unsafe fn function<F: Copy>(&self, name: &CStr) -> Result<F, LibraryError> {
-        const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
-        let address = self.symbol(name).ok_or_else(|| {
-            LibraryError(format!("this {} lacks {}: install a newer one", self.name, name.to_string_lossy()))
-        })?;
-        // SAFETY: by the caller's contract.
-        Ok(unsafe { std::mem::transmute_copy(&address) })
+    pub unsafe fn function<F: Copy>(&self, name: &str) -> Result<F, LibraryError> {
+        // SAFETY: by the caller's contract. The pointer stays valid, because the library is never unloaded.
+        let found = unsafe { self.library.get::<F>(name) };
+        found
+            .map(|it| *it)
+            .map_err(|_| LibraryError(format!("this {} lacks {name}: install a newer one", self.name)))
     }
 }
 
@@ -199,9 +191,8 @@ macro_rules! functions {
         impl $api {
             fn load(spec: &$crate::library::LibrarySpec) -> Result<Self, $crate::library::LibraryError> {
                 let library = spec.load()?;
-                let text = |name: &'static str| std::ffi::CStr::from_bytes_until_nul(name.as_bytes()).unwrap_or_default();
                 // SAFETY: the types are those of the library's header.
-                Ok(unsafe { Self { $($name: library.function(text(concat!(stringify!($name), "\0")))?,)+ } })
+                Ok(unsafe { Self { $($name: library.function(stringify!($name))?,)+ } })
             }
         }
     };

@@ -128,7 +128,7 @@ fn silence_hdf5() {
     // SAFETY: the function's type in HDF5's header; 0 is the thread's own list of errors, and null no handler.
     unsafe {
         if let Ok(set) =
-            NETCDF_LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2"))
+            NETCDF_LIBRARY.load().and_then(|library| library.function::<SetHandler>("H5Eset_auto2"))
         {
             set(0, null_mut(), null_mut());
         }

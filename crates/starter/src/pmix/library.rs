@@ -104,12 +104,17 @@ fn load_libpmix(own: &[u8]) -> Result<LoadedLibrary, String> {
     })
 }
 
+/// # Safety
+/// `F` is the pointer type of this function.
+unsafe fn find<F: Copy>(library: &LoadedLibrary, name: &str) -> Result<F, String> {
+    // SAFETY: by the caller's contract.
+    unsafe { library.function(name) }.map_err(|_| format!("libpmix has no {name}"))
+}
+
 impl PmixLibrary {
     pub fn init(job: PmixJobInfo, socket: UnixStream) -> Result<Self, String> {
         let functions = callbacks::init_callbacks(&job.nspace, job.node, socket);
         let library = load_libpmix(&job.library)?;
-        let find =
-            |name: &CStr| library.symbol(name).ok_or(format!("libpmix has no {}", name.to_string_lossy()));
         let directory = c_string(job.directory.as_os_str().as_bytes())?;
         let host = match job.hosts.get(job.node as usize) {
             Some(host) => c_string(&host[..])?,
@@ -117,7 +122,7 @@ impl PmixLibrary {
         };
         // SAFETY: the types are those of the library's headers; strings and structs outlive the calls that take them.
         unsafe {
-            let version: PmixVersionFn = std::mem::transmute(find(c"PMIx_Get_version")?);
+            let version: PmixVersionFn = find(&library, "PMIx_Get_version")?;
             let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
             let major =
                 version.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse::<u32>().ok());
@@ -126,7 +131,7 @@ impl PmixLibrary {
                     "libpmix says that it is {version}, and dc needs version {LIBPMIX_VERSION_MIN} or later"
                 ));
             }
-            let init: PmixInitFn = std::mem::transmute(find(c"PMIx_server_init")?);
+            let init: PmixInitFn = find(&library, "PMIx_server_init")?;
             let settings = [
                 PmixInfo::text("pmix.srvr.tmpdir", &directory),
                 PmixInfo::text("pmix.sys.tmpdir", &directory),
@@ -136,14 +141,12 @@ impl PmixLibrary {
                 "PMIx_server_init",
                 init(&raw const functions, settings.as_ptr(), settings.len()),
             )?;
-            let regex: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_regex")?);
-            let ppn: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_ppn")?);
-            let register_world: PmixRegisterNspaceFn =
-                std::mem::transmute(find(c"PMIx_server_register_nspace")?);
-            let register_rank: PmixRegisterClientFn =
-                std::mem::transmute(find(c"PMIx_server_register_client")?);
-            let setup_fork: PmixSetupForkFn = std::mem::transmute(find(c"PMIx_server_setup_fork")?);
-            let addresses: PmixDmodexRequestFn = std::mem::transmute(find(c"PMIx_server_dmodex_request")?);
+            let regex: PmixGenerateFn = find(&library, "PMIx_generate_regex")?;
+            let ppn: PmixGenerateFn = find(&library, "PMIx_generate_ppn")?;
+            let register_world: PmixRegisterNspaceFn = find(&library, "PMIx_server_register_nspace")?;
+            let register_rank: PmixRegisterClientFn = find(&library, "PMIx_server_register_client")?;
+            let setup_fork: PmixSetupForkFn = find(&library, "PMIx_server_setup_fork")?;
+            let addresses: PmixDmodexRequestFn = find(&library, "PMIx_server_dmodex_request")?;
             let session = c_string(job.directory.join(SESSION_DIR).as_os_str().as_bytes())?;
             Ok(Self { job, session, regex, ppn, register_world, register_rank, setup_fork, addresses })
         }
