@@ -24,7 +24,7 @@ impl WebAccessToken {
         let mut bytes = [0; TOKEN_BYTES];
         getrandom::fill(&mut bytes)
             .map_err(|error| CliError::message(format!("cannot make a token: {error}")))?;
-        let new: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let new = data_encoding::HEXLOWER.encode(&bytes);
         let Some(path) = file else { return Ok(Self(new)) };
         let stored = match File::options().write(true).create_new(true).mode(0o600).open(path) {
             Ok(mut file) => writeln!(file, "{new}").map(|()| new),

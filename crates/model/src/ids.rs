@@ -1,5 +1,6 @@
 //! Identifiers: subtasks, attempts, ranks, jobs, nodes, steps and instants, each a type of its own.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use std::fmt;
 
 /// An instant on the job's own monotonic axis, in nanoseconds.
@@ -139,33 +140,16 @@ impl JobUuid {
 
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let hex: Vec<u8> = text.bytes().filter(|b| *b != b'-').collect();
-        if hex.len() != 32 || text.len() != 36 {
-            return None;
-        }
-        let digit = |b: u8| (b as char).to_digit(16).map(|d| d as u8);
-        let mut out = [0; 16];
-        let (pairs, _) = hex.as_chunks();
-        for (byte, &[high, low]) in out.iter_mut().zip(pairs) {
-            *byte = digit(high)? << 4 | digit(low)?;
-        }
-        Some(Self(out))
+        let bytes = HEXLOWER_PERMISSIVE.decode(text.replace('-', "").as_bytes()).ok()?;
+        bytes.try_into().ok().filter(|_| text.len() == 36).map(Self)
     }
 }
 
 impl fmt::Display for JobUuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // One write is several times faster than one for each byte, which shows in long lists of jobs.
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
-        let mut text = String::with_capacity(36);
-        for (index, byte) in self.0.iter().enumerate() {
-            if matches!(index, 4 | 6 | 8 | 10) {
-                text.push('-');
-            }
-            text.push(char::from(DIGITS[usize::from(byte >> 4)]));
-            text.push(char::from(DIGITS[usize::from(byte & 15)]));
-        }
-        f.write_str(&text)
+        let mut digits = [0; 32];
+        let hex = HEXLOWER.encode_mut_str(&self.0, &mut digits);
+        write!(f, "{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
     }
 }
 

@@ -29,12 +29,11 @@ mod tests {
 
     #[test]
     fn sha256_matches_test_vector_for_any_chunking() {
-        let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let published = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         for cut in 1..=3 {
             let mut digest = Sha256::default();
             b"abc".chunks(cut).for_each(|piece| digest.update(piece));
-            assert_eq!(hex(digest.finish()), published);
+            assert_eq!(data_encoding::HEXLOWER.encode(&digest.finish()), published);
         }
     }
 }

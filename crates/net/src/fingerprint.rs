@@ -1,6 +1,6 @@
 //! A key's fingerprint, which identifies a process of the cluster in files and messages.
 
-use crate::base32;
+use crate::base32::{self, BASE32};
 use std::fmt;
 use thiserror::Error;
 
@@ -25,34 +25,17 @@ impl KeyFingerprint {
 
     /// Parses exactly the output of [`fmt::Display`]: no other case, no missing group, no space.
     pub fn parse(text: &str) -> Result<Self, BadFingerprint> {
-        let rest = text.strip_prefix(FINGERPRINT_PREFIX).ok_or(BadFingerprint)?.as_bytes();
-        let letters = base32::encoded_len(32);
-        if rest.len() != letters + letters / LETTERS_PER_GROUP - 1 {
-            return Err(BadFingerprint);
-        }
-        let mut plain = Vec::with_capacity(letters);
-        for (i, group) in rest.chunks(LETTERS_PER_GROUP + 1).enumerate() {
-            let (word, dash) = group.split_at_checked(LETTERS_PER_GROUP).ok_or(BadFingerprint)?;
-            let last = i + 1 == letters / LETTERS_PER_GROUP;
-            if dash != (if last { &b""[..] } else { b"-" }) {
-                return Err(BadFingerprint);
-            }
-            plain.extend_from_slice(word);
-        }
-        base32::decode(&plain).map(Self).ok_or(BadFingerprint)
+        let letters = text.strip_prefix(FINGERPRINT_PREFIX).ok_or(BadFingerprint)?.replace('-', "");
+        base32::decode(letters.as_bytes()).map(Self).filter(|it| it.to_string() == text).ok_or(BadFingerprint)
     }
 }
 
 impl fmt::Display for KeyFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        base32::encode_into(&self.0, &mut text);
-        f.write_str(FINGERPRINT_PREFIX)?;
-        for (i, letter) in text.chars().enumerate() {
-            if i > 0 && i % LETTERS_PER_GROUP == 0 {
-                f.write_str("-")?;
-            }
-            write!(f, "{letter}")?;
+        let letters = BASE32.encode(&self.0);
+        for at in (0..letters.len()).step_by(LETTERS_PER_GROUP) {
+            f.write_str(if at == 0 { FINGERPRINT_PREFIX } else { "-" })?;
+            f.write_str(&letters[at..at + LETTERS_PER_GROUP])?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! dc-secret-key 1 SEED
 //! ```
 
-use crate::base32;
+use crate::base32::{self, BASE32};
 use crate::fingerprint::KeyFingerprint;
 use crate::guarded::{FileSecrecy, GuardedFile, UntrustedFileError};
 use crate::names::{RandomSourceError, random};
@@ -90,7 +90,7 @@ impl KeyPair {
         // Allocated in full, so that growing leaves no copy of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(KEY_FILE_BYTES_MAX as usize));
         text.push_str(KEY_FILE_PREFIX);
-        base32::encode_into(&*self.seed, &mut text);
+        BASE32.encode_append(&*self.seed, &mut text);
         text.push('\n');
         text
     }

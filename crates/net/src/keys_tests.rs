@@ -9,9 +9,7 @@ fn mode(path: &Path, mode: u32) {
 
 #[test]
 fn public_key_matches_rfc_8032_vector() {
-    let hex = |text: &str| -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
-    };
+    let hex = |text: &str| data_encoding::HEXLOWER.decode(text.as_bytes()).unwrap();
     let seed = hex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60");
     let public = hex("d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a");
     let pair = KeyPair::from_seed(Zeroizing::new(seed.try_into().unwrap())).unwrap();

@@ -1,5 +1,6 @@
 //! Names, roles and cluster ids, which are listed with a fingerprint.
 
+use data_encoding::HEXLOWER;
 use std::fmt;
 use thiserror::Error;
 
@@ -103,16 +104,13 @@ impl ClusterId {
     /// Reads what [`fmt::Display`] writes: 32 hexadecimal digits in lower case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        if text.len() != 32 || !text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
-            return None;
-        }
-        u128::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()))
+        HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok().map(Self)
     }
 }
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 

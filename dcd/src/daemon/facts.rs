@@ -5,6 +5,7 @@ use super::clock::boottime_ns;
 use super::hardware::NodeHardware;
 use super::settings::NodeSettings;
 use super::state_dir::NodeStateDir;
+use data_encoding::HEXLOWER_PERMISSIVE;
 use dc_host::abilities::HostCapabilities;
 use dc_host::cgroup::parents;
 use dc_host::topology::DiscoveredTopology;
@@ -121,17 +122,7 @@ fn boot_id() -> Result<[u8; 16], BootIdError> {
 
 /// Parses a UUID: 32 hexadecimal digits with hyphens.
 pub fn parse_uuid(text: &str) -> Option<[u8; 16]> {
-    let digits: Vec<u32> =
-        text.trim_end().chars().filter(|c| *c != '-').map(|c| c.to_digit(16)).collect::<Option<_>>()?;
-    if digits.len() != 32 {
-        return None;
-    }
-    let mut id = [0; 16];
-    let (pairs, _) = digits.as_chunks::<2>();
-    for (byte, pair) in id.iter_mut().zip(pairs) {
-        *byte = u8::try_from(pair.iter().fold(0, |value, digit| value << 4 | digit)).ok()?;
-    }
-    Some(id)
+    HEXLOWER_PERMISSIVE.decode(text.trim_end().replace('-', "").as_bytes()).ok()?.try_into().ok()
 }
 
 /// The load average over a minute, in hundredths.

@@ -3,11 +3,11 @@
 use crate::read::{self, JournalRecordRef, StoreTail};
 use crate::segment::EPOCH_RECORD_TYPE;
 use crate::{StoreError, layout, read_cluster_id};
+use data_encoding::HEXLOWER;
 use dc_model::codec::ByteReader;
 use dc_spool::journal::frame;
 use dc_sys::files::{OpenDir, escaped};
 use serde_json::{Map, Value, json};
-use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -34,10 +34,7 @@ pub enum DumpFormat {
 /// Describes a record of unknown type by its bytes.
 #[must_use]
 pub fn describe_record_as_hex(kind: u16, payload: &[u8]) -> RecordDescription {
-    let hex = payload.iter().fold(String::with_capacity(payload.len() * 2), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    });
+    let hex = HEXLOWER.encode(payload);
     let fields = vec![("bytes".into(), json!(payload.len())), ("hex".into(), json!(hex))];
     RecordDescription { name: format!("type-{kind}"), fields }
 }

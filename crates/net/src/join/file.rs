@@ -6,7 +6,7 @@
 //! ```
 
 use super::{JoinGrant, JoinRefusal, JoinRequest, JoinToken, JoinTokenId};
-use crate::base32;
+use crate::base32::{self, BASE32};
 use crate::fingerprint::KeyFingerprint;
 use crate::guarded::{FileSecrecy, GuardedFile, UntrustedFileError};
 use crate::instant::UnixSeconds;
@@ -50,8 +50,7 @@ pub struct JoinTokenRecord {
 
 impl fmt::Display for JoinTokenRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut id = String::new();
-        base32::encode_into(&self.id.0, &mut id);
+        let id = BASE32.encode(&self.id.0);
         let owner = self.owner.as_ref().map_or("-", PeerName::as_str);
         write!(f, "{id} {} {owner} {}", self.role, self.expires)?;
         if let Some(at) = self.not_after {

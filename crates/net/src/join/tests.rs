@@ -114,7 +114,7 @@ fn token_parses_only_when_complete_and_secret_is_not_stored() {
     let kept = std::fs::read_to_string(s.tmp.path().join("tokens")).unwrap();
     assert!(!kept.contains(secret), "the scheduler keeps a hash alone");
     let mut public = String::new();
-    crate::base32::encode_into(&token.key().public_key(), &mut public);
+    crate::base32::BASE32.encode_append(&token.key().public_key(), &mut public);
     assert!(!kept.contains(&public));
 }
 

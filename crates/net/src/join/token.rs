@@ -5,7 +5,7 @@
 //! ```
 
 use super::{JoinTokenId, token_key};
-use crate::base32;
+use crate::base32::{self, BASE32};
 use crate::fingerprint::KeyFingerprint;
 use crate::keys::KeyPair;
 use crate::names::{ClusterId, RandomSourceError};
@@ -57,7 +57,7 @@ impl JoinToken {
         out.push_str(TOKEN_PREFIX);
         for part in [&self.cluster.0[..], &self.scheduler.0, self.key.seed()] {
             out.push('.');
-            base32::encode_into(part, &mut out);
+            BASE32.encode_append(part, &mut out);
         }
         out
     }
@@ -117,7 +117,7 @@ impl fmt::Display for ClusterLocator {
         let mut out = LOCATOR_PREFIX.to_owned();
         for part in [&self.cluster.0[..], &self.scheduler.0] {
             out.push('.');
-            base32::encode_into(part, &mut out);
+            BASE32.encode_append(part, &mut out);
         }
         f.write_str(&out)
     }

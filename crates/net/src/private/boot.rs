@@ -1,9 +1,10 @@
 //! The messages with which a private cluster's nodes start. Each is one line of text, because it passes through srun,
 //! ssh or a batch script.
 
+use data_encoding::HEXLOWER;
 use dc_model::codec::{ByteFormat, ByteLayout};
 use std::ffi::OsStr;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::io::{BufRead, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -91,11 +92,7 @@ dc_model::layouts! { BootMessageFormat;
 impl NodeBootMessage {
     #[must_use]
     pub fn to_line(&self) -> String {
-        let mut line = HEAD.to_owned();
-        for byte in <BootMessageFormat as ByteLayout<Self>>::to_bytes(self) {
-            let _ = write!(line, "{byte:02x}");
-        }
-        line + "\n"
+        format!("{HEAD}{}\n", HEXLOWER.encode(&<BootMessageFormat as ByteLayout<Self>>::to_bytes(self)))
     }
 
     /// Reads a boot message from one line of `input`, and consumes nothing after that line.
@@ -105,11 +102,7 @@ impl NodeBootMessage {
             return Err(NodeBootError::Missing);
         }
         let digits = line.strip_prefix(HEAD.as_bytes()).ok_or(NodeBootError::Malformed)?;
-        let mut bytes = Vec::new();
-        for pair in digits.trim_ascii_end().chunks(2) {
-            let pair = std::str::from_utf8(pair).map_err(|_| NodeBootError::Malformed)?;
-            bytes.push(u8::from_str_radix(pair, 16).map_err(|_| NodeBootError::Malformed)?);
-        }
+        let bytes = HEXLOWER.decode(digits.trim_ascii_end()).map_err(|_| NodeBootError::Malformed)?;
         <BootMessageFormat as ByteLayout<Self>>::from_bytes(&bytes).map_err(|_| NodeBootError::Malformed)
     }
 }

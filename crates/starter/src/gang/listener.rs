@@ -2,6 +2,7 @@
 //! processes know.
 
 use crate::shim::protocol::{FromShim, SHIM_MESSAGE_BYTES_MAX, SHIM_TOKEN_BYTES};
+use data_encoding::HEXLOWER;
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::socket::{
@@ -51,7 +52,7 @@ impl GangListener {
         let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
         drawn.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(nix::libc::EIO)))?;
         let (token, rest) = random.split_first_chunk::<SHIM_TOKEN_BYTES>().ok_or(Errno::EIO)?;
-        let name = format!("dc-gang-{}", hex(rest));
+        let name = format!("dc-gang-{}", HEXLOWER.encode(rest));
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let listener = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?;
         bind(listener.as_raw_fd(), &UnixAddr::new_abstract(name.as_bytes())?)?;
@@ -84,7 +85,7 @@ impl GangListener {
     /// The socket's name and token, as the value of the environment variable by which shims find the starter.
     #[must_use]
     pub fn address(&self) -> String {
-        format!("{}:{}", self.name, hex(&self.token))
+        format!("{}:{}", self.name, HEXLOWER.encode(&self.token))
     }
 
     pub fn watch_pmix_socket(&self, socket: impl AsFd) -> nix::Result<()> {
@@ -171,8 +172,4 @@ impl GangListener {
             *connection = None;
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -4,6 +4,7 @@
 
 pub mod protocol;
 
+use data_encoding::HEXLOWER;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::syscalls::{PidFd, WaitTarget, child_usage, peek_exited_child, reap, signal_group};
 use dc_model::LaunchStage;
@@ -134,9 +135,7 @@ fn send_to_starter(starter: &OwnedFd, message: &FromShim) -> nix::Result<()> {
 fn starter_address() -> Option<(Vec<u8>, [u8; SHIM_TOKEN_BYTES])> {
     let text = std::env::var(GANG_VARIABLE).ok()?;
     let (name, token) = text.split_once(':')?;
-    let token: Vec<u8> = (0..token.len() / 2)
-        .map(|at| u8::from_str_radix(token.get(at * 2..at * 2 + 2)?, 16).ok())
-        .collect::<Option<_>>()?;
+    let token = HEXLOWER.decode(token.as_bytes()).ok()?;
     Some((name.as_bytes().to_vec(), token.try_into().ok()?))
 }
 

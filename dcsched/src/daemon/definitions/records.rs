@@ -79,7 +79,7 @@ mod tests {
             DefinitionChange::Remove(DefinitionKey::Qos("q".to_owned())),
         ];
         let (kind, payload) = DefinitionTable::record(&changes);
-        let hex: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&payload);
         let golden = [
             "04000000",
             "0101 23000000 0100000071 00000000 0100000000 00 00 0000000000000000 00000000 00 00 01 00000000",

@@ -1,6 +1,7 @@
 //! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/formats/journal-format.md).
 
 use super::pieces;
+use data_encoding::HEXLOWER;
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote, StopNote};
 use dc_model::codec::{
     BoundedText, ByteFormat, DecodeError, EnumLayout, LengthPrefixed, UnflaggedOption, ZeroIsNone,
@@ -98,10 +99,6 @@ pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
 #[must_use]
 pub fn is_decision(kind: u16) -> bool {
     kind != EPOCH_RECORD_TYPE && super::aux_state::aux_record_name(kind).is_none()
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Describes a record for `dcsched dump`.
@@ -293,7 +290,7 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         Ok(ClusterRecord::NodeLost { node }) => named("node-lost", vec![("node", json!(node.0))]),
         Ok(ClusterRecord::LeaseTold { lease_ns }) => named("lease-told", vec![("lease_ns", json!(lease_ns))]),
         Ok(ClusterRecord::NodeHome { node, home }) => {
-            named("node-home", vec![("node", json!(node.0)), ("home", json!(to_hex(&home)))])
+            named("node-home", vec![("node", json!(node.0)), ("home", json!(HEXLOWER.encode(&home)))])
         }
         Ok(ClusterRecord::NodeForgotten { node }) => named("node-forgotten", vec![("node", json!(node.0))]),
         Ok(ClusterRecord::NodeDrain { node, drain, reason }) => named(
