@@ -34,8 +34,7 @@ pub fn run(args: &MailArgs) -> Result<u8, CliError> {
     })?;
     let body = dc_sys::files::read_at_most(std::io::stdin(), dc_sys::files::INPUT_BYTES_MAX)
         .map_err(|error| CliError::message(format!("cannot read standard input: {error}")))?;
-    let to: Vec<&str> = args.to.iter().map(String::as_str).collect();
-    smtp::send(&server, &MailMessage { to: &to, subject: &args.subject, body: &body })
+    smtp::send(&server, MailMessage { to: args.to.clone(), subject: args.subject.clone(), body })
         .map_err(CliError::message)?;
     Ok(exit::OK)
 }

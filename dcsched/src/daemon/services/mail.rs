@@ -64,12 +64,11 @@ impl JobMail {
         if !split_addresses(&to).all(is_mail_address) {
             return Err(format!("{} is not an address", escape_controls(&to)));
         }
-        let to: Vec<&str> = split_addresses(&to).collect();
+        let to: Vec<String> = split_addresses(&to).map(str::to_owned).collect();
         match self.mailer {
-            MailTransport::Server(server) => smtp::send(
-                &server,
-                &smtp::MailMessage { to: &to, subject: &self.subject, body: self.body.as_bytes() },
-            ),
+            MailTransport::Server(server) => {
+                smtp::send(&server, smtp::MailMessage { to, subject: self.subject, body: self.body.into() })
+            }
             MailTransport::Command(command) => {
                 let argv = [command.into(), "-s".into(), self.subject.into()];
                 let argv = argv.into_iter().chain(to.into_iter().map(Into::into)).collect();

@@ -35,6 +35,7 @@ impl FakeSmtpServer {
         reply("220-mx.example.org ESMTP\r\n220 ready");
         while let Some(line) = lines.next() {
             match line.split(' ').next().unwrap() {
+                "EHLO" => reply("250-mx.example.org\r\n250 8BITMIME"),
                 "RCPT" if line.contains("<hangs@") => {}
                 "RCPT" if line.contains("<nobody@") => reply("550 unknown user"),
                 "RCPT" if !line.contains('@') => reply("501 a domain is needed"),

@@ -59,20 +59,13 @@ fn submit_blocks(cluster: &OneHostCluster, options: &[&str]) {
 
 #[test]
 fn only_dcweb_has_an_async_runtime() {
-    let lock = std::fs::read_to_string(workspace_root().join("Cargo.lock")).unwrap();
-    let packages: Vec<_> =
-        lock.split("[[package]]\nname = \"").skip(1).filter_map(|it| it.split_once('"')).collect();
-    let mut users = vec!["tokio"];
-    loop {
-        let needs = |rest: &str, name| {
-            rest.contains(&format!("\n \"{name}\",")) || rest.contains(&format!("\n \"{name} "))
-        };
-        let is_new = |(name, rest): &&(&str, &str)| {
-            !users.contains(name) && users.iter().any(|user| needs(rest, user))
-        };
-        let Some((name, _)) = packages.iter().find(is_new) else { break };
-        users.push(name);
-    }
-    let own = packages.iter().filter(|(name, rest)| users.contains(name) && !rest.contains("\nsource = "));
-    assert_eq!(own.map(|(name, _)| *name).collect::<Vec<_>>(), ["dcweb"]);
+    // Cargo.lock cannot tell: it also lists optional dependencies that are not built, such as lettre's on tokio.
+    let mut cargo = std::process::Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.args("tree --locked --workspace --invert tokio --prefix none".split(' '));
+    let tree = cargo.current_dir(workspace_root()).output().unwrap();
+    let users = String::from_utf8_lossy(&tree.stdout);
+    let mut own: Vec<_> =
+        users.lines().filter(|it| it.contains(" (/")).filter_map(|it| it.split(' ').next()).collect();
+    own.dedup();
+    assert_eq!(own, ["dcweb"], "{}", String::from_utf8_lossy(&tree.stderr));
 }
