@@ -3,6 +3,7 @@
 use dc_model::GridBlock;
 use std::fmt;
 use std::str::FromStr;
+use thiserror::Error;
 
 /// A halo's width and periodic axes. As text: the width, then a blank and the periodic axes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,13 +71,18 @@ impl HaloBlock {
     }
 }
 
+/// Text that names no periodic axes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+#[error("the axes are x, y or xy")]
+pub struct BadPeriodicAxes;
+
 impl FromStr for PeriodicAxes {
-    type Err = &'static str;
+    type Err = BadPeriodicAxes;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "x" | "y" | "xy" => Ok(Self { x: text.contains('x'), y: text.contains('y') }),
-            _ => Err("the axes are x, y or xy"),
+            _ => Err(BadPeriodicAxes),
         }
     }
 }

@@ -41,7 +41,7 @@ use dc_model::GridBlock;
 pub use error::DomainError;
 pub use frame::{NetCdfOutputLayout, OutputVariableSource};
 pub use georeference::{ControlPoint, GeoReference};
-pub use halo::{HaloBlock, HaloSpec, PeriodicAxes};
+pub use halo::{BadPeriodicAxes, HaloBlock, HaloSpec, PeriodicAxes};
 pub use reader::DomainReader;
 pub use selection::{CellCondition, ComparisonOperator, DomainSelection, DomainSelectionError};
 pub use space::CutAxes;

@@ -24,6 +24,7 @@ use dc_model::cluster::limits::LIMITED_GPU_TYPES_MAX;
 use dc_model::cluster::{ChargeWeights, LimitResource, LimitScope, Limits, MemoryRequest, PolicyRequest};
 use jiff::civil::DateTime;
 use std::collections::{BTreeMap, BTreeSet};
+use thiserror::Error;
 
 /// Limit on the number of queues in dc.toml; the same limit applies to reservations and maintenance windows.
 const QUEUES_MAX: usize = 100;
@@ -175,7 +176,7 @@ impl PolicySettings {
             let is_higher =
                 |other: &&QueueSettings| other.tier > queue.tier && queue.preempts.contains(&other.name);
             if let Some(why) = preemption_problem("queue", &queue.name, &of_queues) {
-                lists.add_problem("queues", at, "preempts", &why);
+                lists.add_problem("queues", at, "preempts", &why.to_string());
             } else if let Some(higher) = self.queues.iter().find(is_higher) {
                 lists.add_problem("queues", at, "preempts", &format!("{} has a higher tier", higher.name));
             }
@@ -183,7 +184,7 @@ impl PolicySettings {
         let of_qos = self.definitions.qos.iter().map(|qos| (&*qos.name, &*qos.preempts)).collect();
         for (at, qos) in self.definitions.qos.iter().enumerate() {
             if let Some(why) = preemption_problem("QOS", &qos.name, &of_qos) {
-                lists.add_problem("qos", at, "preempts", &why);
+                lists.add_problem("qos", at, "preempts", &why.to_string());
             }
         }
     }
@@ -435,19 +436,32 @@ fn read_queue_table(
     }
 }
 
-/// Describes what is wrong with the victims of a queue or QOS. `victims` has those of each one. Two that preempt each
+/// A fault in the victims of a queue or QOS. `noun` says which of the two it is.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+pub enum PreemptionProblem {
+    #[error("no {noun} is called {name}")]
+    UnknownVictim { noun: &'static str, name: String },
+    #[error("{name} preempts itself, or a {noun} that can preempt it")]
+    Circle { noun: &'static str, name: String },
+}
+
+/// Finds what is wrong with the victims of a queue or QOS. `victims` has those of each one. Two that preempt each
 /// other, even indirectly, would stop each other's jobs forever.
 #[must_use]
-pub fn preemption_problem(noun: &str, name: &str, victims: &BTreeMap<&str, &[String]>) -> Option<String> {
+pub fn preemption_problem(
+    noun: &'static str,
+    name: &str,
+    victims: &BTreeMap<&str, &[String]>,
+) -> Option<PreemptionProblem> {
     let victims_of = |name: &str| victims.get(name).copied().unwrap_or_default();
     if let Some(unknown) = victims_of(name).iter().find(|victim| !victims.contains_key(victim.as_str())) {
-        return Some(format!("no {noun} is called {unknown}"));
+        return Some(PreemptionProblem::UnknownVictim { noun, name: unknown.clone() });
     }
     let mut open: Vec<&String> = victims_of(name).iter().collect();
     let mut seen = BTreeSet::new();
     while let Some(victim) = open.pop() {
         if victim == name {
-            return Some(format!("{name} preempts itself, or a {noun} that can preempt it"));
+            return Some(PreemptionProblem::Circle { noun, name: name.to_owned() });
         }
         if seen.insert(victim) {
             open.extend(victims_of(victim));
