@@ -13,9 +13,7 @@ use dc_model::cluster::{MemoryRequest, ResourceRequest, ShapeRequest};
 use dc_model::job::{Array, JobRecord};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gpu_indices};
 use dc_model::node::tmpdir;
-use dc_model::slurm::{
-    DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts,
-};
+use dc_model::slurm::{DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts};
 use dc_model::syntax::hostlist;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, ScriptNode};

@@ -43,11 +43,7 @@ pub fn messages(data: &[u8]) {
 pub fn golden_seeds() -> Vec<Vec<u8>> {
     let byte = |pair: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(pair).unwrap_or("0"), 16).unwrap_or(0);
     let bytes = |text: &str| -> Vec<u8> { text.as_bytes().as_chunks().0.iter().map(byte).collect() };
-    let lines = GOLDEN.lines().filter(|line| !line.starts_with("version"));
-    lines
-        .filter_map(|line| line.split_once(' '))
-        .map(|(kind, body)| [bytes(kind), bytes(body)].concat())
-        .collect()
+    GOLDEN.lines().map(bytes).collect()
 }
 
 /// A simulated job record: one byte per subtask, its number of cores.

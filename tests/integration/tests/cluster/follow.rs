@@ -385,11 +385,7 @@ fn pending_reason_is_printed() {
                 ran_ms: None,
                 left_ms: None,
             };
-            answer.send(ToClient::Jobs {
-                request: *request,
-                jobs: vec![row],
-                last: true,
-            });
+            answer.send(ToClient::Jobs { request: *request, jobs: vec![row], last: true });
             answer.send(records(uuid, 1, &all, all.len() as u64));
         }
         _ => {}
