@@ -82,6 +82,7 @@ fn deliver(server: &HostPort, message: MailMessage) -> Result<(), String> {
         |name: Option<String>, other: &str| name.filter(|it| is_mail_address(it)).unwrap_or(other.to_owned());
     let host = or(gethostname().ok().and_then(|name| name.into_string().ok()), "localhost");
     let user = or(User::from_uid(geteuid()).ok().flatten().map(|user| user.name), "dc");
+    let began = Instant::now();
     let mut smtp = connect(server, &host)?;
     let domain = or(Some(smtp.server_info().name().to_owned()), "localhost");
     let from = if user.contains('@') { user } else { format!("{user}@{domain}") };
@@ -101,7 +102,8 @@ fn deliver(server: &HostPort, message: MailMessage) -> Result<(), String> {
             Err(error) => return Err(describe(&error, &to)),
         }
     }
-    if !accepted.is_empty() {
+    // After the time limit the mail has been reported as failed.
+    if !accepted.is_empty() && began.elapsed() < SEND_TIMEOUT {
         let text = MailMessage { to: accepted, ..message }
             .into_text(from, &host)
             .map_err(|error| error.to_string())?;

@@ -37,7 +37,6 @@ impl CallerLookup {
     }
 }
 
-/// A node of version 7 closes the connection without an answer.
 fn ask_node(target: &NodeDialTarget, uid: u32, port: u16) -> Option<u64> {
     let mut connection = dial(target).ok()?;
     let mut channel = BlockingConn::dialled(&mut connection, NODE_TIMEOUT_NS).ok()?;

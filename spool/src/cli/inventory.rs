@@ -42,6 +42,7 @@ impl SpoolInventory {
                         let len = results.len_bytes(&entry.name)?.unwrap_or(0);
                         inventory.subtasks.entry(id).or_default().results.push((attempt, len));
                     }
+                    None if layout::is_printed_mark(&entry.name) => {}
                     None => inventory.others.push(format!("{}/{}", layout::RESULT_DIR, entry.name.display())),
                 }
             }

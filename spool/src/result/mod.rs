@@ -67,6 +67,10 @@ impl ResultStore {
         self.dir.new_file(layout::FILE_MODE)?.commit_unsynced(layout::printed_mark(subtask))
     }
 
+    pub fn forget_printed(&self, subtask: SubtaskId) -> Result<(), FileError> {
+        self.dir.remove(layout::printed_mark(subtask)).map(drop)
+    }
+
     #[must_use]
     pub fn has_printed(&self, subtask: SubtaskId) -> bool {
         !matches!(self.dir.read(layout::printed_mark(subtask), 0), Err(error) if error.is_not_found())

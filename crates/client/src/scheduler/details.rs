@@ -111,7 +111,7 @@ impl SchedulerConnection {
         }
     }
 
-    /// Fetches the state of a running script, with its finished steps of this command. Needs protocol version 8.
+    /// Fetches the state of a running script, with its finished steps of this command.
     pub fn script_run(
         &mut self,
         job: dc_model::JobUuid,

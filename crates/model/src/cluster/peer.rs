@@ -94,8 +94,7 @@ pub enum ToPeer {
     /// Another client has attached to the job and receives its output. Output resumes on this connection when the other
     /// client is gone.
     Superseded,
-    /// Streams that were fetched to their end over other connections; precedes [`ToPeer::NoMoreOutput`]. Since version
-    /// 7.
+    /// Streams that were fetched to their end over other connections; precedes [`ToPeer::NoMoreOutput`].
     Fetched(Vec<StreamEnd>),
     /// The node sends nothing more on this connection, for the given reason.
     Refused {

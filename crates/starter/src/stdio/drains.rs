@@ -291,6 +291,8 @@ impl DrainThread {
             if activity.chunks_written.load(Ordering::Relaxed) > 0 {
                 // This attempt has failed already, and a spool that takes no empty file takes no checkpoint either.
                 let _ = results.note_printed(subtask);
+            } else if !is_from_save {
+                let _ = results.forget_printed(subtask);
             }
             return Ok(());
         }

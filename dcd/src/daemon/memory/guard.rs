@@ -61,8 +61,7 @@ impl MemoryGuard {
     }
 
     pub fn on_listed(&self, list: &NodeJobList) {
-        // A scheduler of version 7 lists jobs, and no bookings.
-        if list.is_complete && (list.jobs.is_empty() || !list.bookings.is_empty()) {
+        if list.is_complete {
             let _ = self.0.send(list.bookings.iter().copied().collect());
         }
     }

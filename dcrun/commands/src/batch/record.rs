@@ -142,9 +142,7 @@ pub(crate) fn build_job_record(
     let env = script_environment(from, options, job_name)?;
     let sets = |name: &&str| env.iter().any(|(set, _)| set == name);
     let mut exports = "export DC_NTASKS=${SLURM_NTASKS:-$SLURM_NNODES} SLURM_TASK_PID=$$;".to_owned();
-    if options.is_slurm {
-        exports += ": \"${SLURM_JOB_ID:?is not set: the scheduler must be upgraded for sbatch}\";";
-    } else {
+    if !options.is_slurm {
         // A dcbatch script may rely on SLURM_NTASKS without having asked for tasks.
         exports += "export SLURM_NTASKS=$DC_NTASKS SLURM_NPROCS=$DC_NTASKS;";
     }

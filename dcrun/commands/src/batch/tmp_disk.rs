@@ -3,7 +3,7 @@
 use super::options::BatchOptions;
 use dc_client::{ClusterError, SchedulerConnection};
 
-/// Returns the scratch that a job is submitted with. A scheduler of version 7 answers like a site without any.
+/// Returns the scratch that a job is submitted with.
 pub fn scheduled_bytes(
     options: &BatchOptions,
     connection: &mut SchedulerConnection,

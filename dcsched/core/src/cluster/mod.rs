@@ -332,7 +332,7 @@ impl Cluster {
                 self.moves.on_move_jobs(&mut self.tables.effects(out), &nodes)
             }
             ClusterEvent::Control(event) => self.on_control(now, event, out),
-            ClusterEvent::ForgetJob { job } => ended::expire_early(&mut self.tables, job, out),
+            ClusterEvent::ForgetJob { job } => self.forget_early(job, out),
             ClusterEvent::ForgetNode { node } => duplicate::on_forget_node(&mut self.tables, node, out),
         }
     }

@@ -124,8 +124,9 @@ pub fn on_forget_nodes(
 pub fn on_forget_jobs(core: &Cluster, caller: Caller, jobs: &[u64]) -> Result<Reply, String> {
     let mut events = Vec::new();
     for &job in jobs {
-        if caller.authorized_job(core, JobRef::Id(job), Permission::Change)?.status().is_none() {
-            return Err(format!("job {job} has not ended: cancel it first; nothing was changed"));
+        caller.authorized_job(core, JobRef::Id(job), Permission::Change)?;
+        if let Some(why) = core.obstacle_to_forgetting(JobId(job)) {
+            return Err(format!("job {job} {why}; nothing was changed"));
         }
         events.push(ClusterEvent::ForgetJob { job: JobId(job) });
     }

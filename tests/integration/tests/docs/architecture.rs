@@ -1,14 +1,13 @@
-//! The source keeps the limits that ARCHITECTURE.md states.
+//! The source keeps the directions that ARCHITECTURE.md states.
 
 use dc_integration::workspace_root;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const METHODS_MAX: usize = 100;
-/// `Job` is one state machine. It may lose methods, and gain none.
-const METHODS_OF_JOB_MAX: usize = 158;
-const SOURCE_FOLDERS: [&str; 6] = ["crates", "dcd", "dcrun", "dcsched", "dcweb", "spool"];
+/// Each is a crate's source, and a folder in it whose modules are in layers.
+const LAYERED_FOLDERS: [(&str, &str); 3] =
+    [("crates/starter/src", ""), ("dcrun/run/src", ""), ("dcsched/src", "daemon")];
 
 fn add_source_files(directory: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap() {
@@ -22,65 +21,56 @@ fn add_source_files(directory: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The type of a line such as `impl<'a> Display for Jobs<'a> {`.
-fn implemented_type(line: &str) -> Option<String> {
-    let mut depth = 0;
-    let mut plain = String::new();
-    for character in line.strip_prefix("impl")?.replace("->", "").chars() {
-        match character {
-            '<' => depth += 1,
-            '>' => depth -= 1,
-            _ if depth == 0 => plain.push(character),
-            _ => {}
-        }
-    }
-    let path = plain.rsplit(" for ").next()?.split_whitespace().next()?;
-    Some(path.rsplit("::").next()?.to_owned())
-}
-
-fn begins_method(line: &str) -> bool {
-    let Some(item) = line.strip_prefix("    ") else { return false };
-    let mut words = item.split(' ');
-    let is_qualifier = |word: &str| {
-        word.starts_with("pub") || word.ends_with(')') || ["const", "async", "unsafe"].contains(&word)
-    };
-    words.find(|word| !is_qualifier(word)) == Some("fn")
-}
-
-/// The number of methods of each type, by its crate's folder and its name.
-fn count_methods() -> BTreeMap<(String, String), usize> {
+/// The modules of a folder, each with the first names of the paths into that folder which it has.
+fn imports_in(source: &str, folder: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let root = workspace_root().join(source).join(folder);
+    let from_crate = if folder.is_empty() { "crate::".to_owned() } else { format!("crate::{folder}::") };
     let mut files = Vec::new();
-    for folder in SOURCE_FOLDERS {
-        add_source_files(&workspace_root().join(folder), &mut files);
-    }
-    let mut counts = BTreeMap::new();
+    add_source_files(&root, &mut files);
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for file in files {
-        let path = file.strip_prefix(workspace_root()).unwrap().to_str().unwrap();
-        let folder = path.split("/src/").next().unwrap();
-        let mut owner = None;
-        for line in fs::read_to_string(&file).unwrap().lines() {
-            if line.starts_with("impl") && !line.ends_with('}') {
-                owner = implemented_type(line);
-            } else if line == "}" {
-                owner = None;
-            } else if let Some(name) = &owner
-                && begins_method(line)
-            {
-                *counts.entry((folder.to_owned(), name.clone())).or_default() += 1;
+        let inside = file.strip_prefix(&root).unwrap().with_extension("");
+        let modules =
+            Vec::from_iter(inside.iter().map(|name| name.to_str().unwrap()).filter(|it| *it != "mod"));
+        let Some(module) = modules.first() else { continue };
+        let text = fs::read_to_string(&file).unwrap();
+        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        let code = String::from_iter(text.lines().filter(|line| !line.trim_start().starts_with("//")));
+        let code = code.replace(&format!(" {}", "super::".repeat(modules.len())), &from_crate);
+        let names = imports.entry((*module).to_owned()).or_default();
+        for path in code.split(&from_crate).skip(1) {
+            let paths = match path.strip_prefix('{') {
+                Some(list) => Vec::from_iter(list.split(';').next().unwrap().split(',')),
+                None => vec![path],
+            };
+            for path in paths {
+                names.extend(
+                    path.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().map(str::to_owned),
+                );
             }
         }
+        names.remove(*module);
     }
-    counts
+    imports
 }
 
 #[test]
-fn only_job_has_more_than_100_methods() {
-    let mut counts = count_methods();
-    let of_job = counts.remove(&("crates/job".to_owned(), "Job".to_owned())).unwrap();
-    assert!(of_job > METHODS_MAX, "Job has {of_job} methods, and needs no exception");
-    assert!(of_job <= METHODS_OF_JOB_MAX, "Job has {of_job} methods");
-    counts.retain(|_, count| *count > METHODS_MAX);
-    assert!(counts.is_empty(), "give the new concern a type of its own: {counts:?}");
+fn the_modules_of_the_large_programs_import_in_no_circle() {
+    for (source, folder) in LAYERED_FOLDERS {
+        let mut left = imports_in(source, folder);
+        assert!(
+            left.values().flatten().any(|name| left.contains_key(name)),
+            "no import was found in {source}"
+        );
+        let is_lowest =
+            |names: &BTreeSet<String>, left: &BTreeMap<_, _>| !names.iter().any(|it| left.contains_key(it));
+        while let Some(lowest) =
+            left.iter().find(|(_, names)| is_lowest(names, &left)).map(|(name, _)| name.clone())
+        {
+            left.remove(&lowest);
+        }
+        assert!(left.is_empty(), "in or above a circle in {source}: {:?}", left.keys());
+    }
 }
 
 #[test]

@@ -58,8 +58,7 @@ pub struct ResourceRequest {
     pub annotations: Option<Box<JobAnnotations>>,
     /// Set if the job is a step of the script in `allocation`.
     pub step: Option<Arc<crate::cluster::StepRequest>>,
-    /// `--no-kill`: a script continues when an srun step loses a node, and so do the step's other tasks. Since version
-    /// 7.
+    /// `--no-kill`: a script continues when an srun step loses a node, and so do the step's other tasks.
     pub no_kill: bool,
     /// Index of the array task that submitted this job, if `allocation` is an array's and this is no srun step.
     pub array_task: Option<u32>,

@@ -287,6 +287,10 @@ impl RestartFileWatches {
         None
     }
 
+    pub fn starts_from_files(&self, key: AttemptKey) -> bool {
+        self.get(key).is_some_and(|watch| matches!(watch.start, StartPoint::Files(_)))
+    }
+
     pub fn is_any_running(&self) -> bool {
         self.watches.values().any(|watch| watch.watcher.is_some())
     }

@@ -220,6 +220,7 @@ impl Cluster {
         let done_steps = done_steps_of_previous_run(self.tables.jobs(), job.uuid);
         if let Some(previous) = self.tables.jobs().job_by_uuid(job.uuid)
             && matches!(self.tables.jobs().get(previous), Some(view) if view.uid() == job.uid && view.status().is_some())
+            && !self.tables.allocations.has_any(previous)
         {
             self.dependencies.end_waits_for_epilogs(&mut self.tables.effects(out), previous);
         }

@@ -253,19 +253,6 @@ pub(crate) fn expire_ended_jobs(
     }
 }
 
-/// Removes the files of an ended job and of the jobs in it, and makes them too old to be kept.
-pub(crate) fn expire_early(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let jobs = tables.durable.jobs.iter();
-    let own = jobs.filter(|(other, entry)| *other == id || entry.resource_request.allocation == Some(id));
-    for (id, uuid) in Vec::from_iter(own.map(|(id, entry)| (id, entry.uuid))) {
-        if tables.jobs.ended().get(id).is_some() {
-            let nodes = tables.jobs().nodes_with_files(id).into_iter();
-            out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: uuid, remove: true }));
-            tables.jobs.ended_mut().update(id, |job| job.since = 0);
-        }
-    }
-}
-
 fn forget_job_and_files(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     resume::remove_kept_files(tables.jobs(), id, out);
     forget_job(tables, id, out);
@@ -300,6 +287,35 @@ pub(crate) fn forget_previous_run(
 }
 
 impl Cluster {
+    /// Why a job cannot be forgotten before its time, if it cannot.
+    #[must_use]
+    pub fn obstacle_to_forgetting(&self, id: JobId) -> Option<&'static str> {
+        let jobs = self.tables.jobs();
+        let outer = jobs.get(id).and_then(|view| view.resource_request().allocation);
+        if self.tables.jobs.ended().get(id).is_none() {
+            Some("has not ended: cancel it first")
+        } else if outer.is_some_and(|script| jobs.is_unfinished(script)) {
+            Some("is part of a job that has not ended")
+        } else if self.tables.allocations.has_any(id) || self.dependencies.is_epilog_awaited(id) {
+            Some("is still completing: try again later")
+        } else {
+            None
+        }
+    }
+
+    /// Forgets an ended job and the jobs in it, and removes their files, even those of `--keep`.
+    pub(crate) fn forget_early(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let all = self.tables.durable.jobs.iter();
+        let own = all.filter(|(other, entry)| *other == id || entry.resource_request.allocation == Some(id));
+        for (id, uuid) in Vec::from_iter(own.map(|(id, entry)| (id, entry.uuid))) {
+            if self.obstacle_to_forgetting(id).is_none() {
+                let nodes = self.tables.jobs().nodes_with_files(id).into_iter();
+                out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: uuid, remove: true }));
+                forget_job(&mut self.tables, id, out);
+            }
+        }
+    }
+
     /// Sets the function that strips the submitted lists from the records of ended jobs. Call before replay.
     #[must_use]
     pub fn with_record_shortener(mut self, shorten_record: ShortenRecordFn) -> Self {

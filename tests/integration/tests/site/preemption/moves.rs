@@ -49,10 +49,10 @@ fn jobs_that_save_leave_a_drained_node_ahead_of_the_queue() {
 fn job_with_time_min_saves_at_the_end_of_a_gap_and_continues() {
     let Some(site) = PreemptionCluster::start(&linked_fixture("yielding")) else { return };
     site.sh("for name in sbatch squeue; do ln -s \"$(command -v dcrun)\" $name; done");
-    // The second job has both nodes reserved from the time limit of the first. --ti and --tim mean --time.
+    // The second job has both nodes reserved from the time limit of the first.
     let jobs = site.sh(&format!(
-        "dcbatch --parsable -w n1 --ti 0:08 {WAITS}; dcbatch --parsable -N 2 -c 2 {WAITS}
-         ./sbatch --parsable --tim 60 --time-min 0:04 -o out --open-mode append --wrap ./kernel"
+        "dcbatch --parsable -w n1 --time 0:08 {WAITS}; dcbatch --parsable -N 2 -c 2 {WAITS}
+         ./sbatch --parsable --time 60 --time-min 0:04 -o out --open-mode append --wrap ./kernel"
     ));
     let [first, wide, job] = jobs.lines().collect::<Vec<_>>()[..] else { panic!("{jobs}") };
     site.wait_for_explanation(job, "it has moved once");
