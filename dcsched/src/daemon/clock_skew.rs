@@ -1,8 +1,9 @@
 //! Compares the clocks of this host and the nodes. Maintains the cluster's date, passes the nodes' boot times to the
 //! core, and journals the time while jobs run. The core's `wall_clock` decides; see docs/design/time-states.md.
 
-use super::journal::SchedulerJournal;
-use super::{DaemonError, clock};
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
+use crate::daemon::journal::SchedulerJournal;
 use dc_model::cluster::NodeState;
 use dc_model::{Tick, TimeSpec};
 use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime};

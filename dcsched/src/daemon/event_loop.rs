@@ -3,14 +3,19 @@
 //!
 //! The decisions of one iteration share one sync, and its orders for a node are sent together.
 
-use super::net::connections::{ConnectionId, FIRST_CONNECTION_POLL_TOKEN, IncomingEvent};
-use super::net::listeners::{FIRST_TLS_PORT_POLL_TOKEN, LOCAL_SOCKET_POLL_TOKEN};
-use super::net::poller::{PollEvent, PollInterest};
-use super::requests::caller::HandlerError;
-use super::services::cron;
-use super::signals::SignalAction;
-use super::subscriptions::SubscriptionSource;
-use super::{Daemon, DaemonError, DaemonLeadership, clock};
+use crate::daemon::clock;
+use crate::daemon::dispatch::Daemon;
+use crate::daemon::error::DaemonError;
+use crate::daemon::heap::trim_heap;
+use crate::daemon::leadership::DaemonLeadership;
+use crate::daemon::net::caller::HandlerError;
+use crate::daemon::net::connections::{ConnectionId, FIRST_CONNECTION_POLL_TOKEN, IncomingEvent};
+use crate::daemon::net::listeners::{FIRST_TLS_PORT_POLL_TOKEN, LOCAL_SOCKET_POLL_TOKEN};
+use crate::daemon::net::poller::{PollEvent, PollInterest};
+use crate::daemon::services::cron;
+use crate::daemon::settings_reader::SettingsChange;
+use crate::daemon::signals::SignalAction;
+use crate::daemon::subscriptions::SubscriptionSource;
 use dc_model::cluster::FromClient;
 use dcsched_core::cluster::ClusterEvent;
 use nix::errno::Errno;
@@ -199,9 +204,7 @@ impl Daemon {
                     }
                     is_told_to_exit = true;
                 }
-                SignalAction::Reload => {
-                    self.start_reading_settings(super::settings_reader::SettingsChange::File, None)
-                }
+                SignalAction::Reload => self.start_reading_settings(SettingsChange::File, None),
             }
         }
         is_told_to_exit
@@ -229,7 +232,7 @@ impl Daemon {
         self.accounting.write_if_due(&self.journal, self.settings.history_bytes_max);
         self.listeners.resume_if_due(self.connections.poller(), now);
         if std::mem::take(&mut self.needs_heap_trim) {
-            super::heap::trim_heap();
+            trim_heap();
         }
         self.huge_pages.collapse_new_pages();
         Ok(self.journal.snapshot_if_due(&self.core)?)
@@ -238,29 +241,6 @@ impl Daemon {
     fn close_marked_connections(&mut self) -> Result<(), DaemonError> {
         while let Some((connection, why)) = self.connections.take_next_to_close() {
             self.close_connection(connection, why.as_deref())?;
-        }
-        Ok(())
-    }
-
-    /// Closes a connection, and tells the core which node or subscriber has gone with it.
-    pub(super) fn close_connection(
-        &mut self,
-        connection: ConnectionId,
-        why: Option<&str>,
-    ) -> Result<(), DaemonError> {
-        let Some(closed) = self.connections.close(connection, why) else { return Ok(()) };
-        if let Some(node) = closed.node()
-            && let Some(event) = self.links.on_connection_closed(&self.core, node, connection, why)
-        {
-            self.step_core(event)?;
-        }
-        drop(closed);
-        for (job, was_merging) in self.subscriptions.on_connection_closed(connection) {
-            let count = self.subscriptions.attached_count(job);
-            self.step_core(ClusterEvent::SubscriberCount { job, count })?;
-            if was_merging {
-                self.subscriptions.assign_merge(job);
-            }
         }
         Ok(())
     }

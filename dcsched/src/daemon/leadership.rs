@@ -1,9 +1,10 @@
 //! The daemon's duties as fail-over leader: it pauses without a lease, journals the key files, and hands the leadership
 //! over.
 
-use super::journal::{JournalBackpressure, SchedulerJournal};
-use super::net::connections::{ConnectionId, Connections};
-use super::{DaemonError, clock};
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
+use crate::daemon::journal::{JournalBackpressure, SchedulerJournal};
+use crate::daemon::net::connections::{ConnectionId, Connections};
 use crate::failover::keys::{KEY_FILE_CHANGE_RECORD_TYPE, ReplicatedKeyFiles};
 use crate::failover::leader::FailoverLeader;
 use dc_model::Tick;

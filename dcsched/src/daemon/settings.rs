@@ -1,9 +1,8 @@
-//! The daemon's settings from dc.toml.
+//! The daemon's settings from its command line and dc.toml.
 
-use super::services::mail::MailTransport;
-use super::submit_filter::SubmitFilterProgram;
+use crate::daemon::error::DaemonError;
 use crate::site_policy::SitePolicy;
-use dc_config::{SiteConfig, SocketUsers};
+use dc_config::{HostPort, SiteConfig, SocketUsers, UserDirs};
 use dc_net::{ConnectionLimits, LocalSocketPolicy, PeersFile};
 use dcsched_core::cluster;
 use dcsched_core::failover::FailoverTiming;
@@ -15,6 +14,44 @@ use std::time::Duration;
 pub const SUBMIT_BYTES_MAX: usize = dc_model::cluster::SUBMIT_BYTES_MAX;
 
 const HEARTBEAT_MAX_MS: u64 = 2000;
+
+/// Command-line options of the daemon.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DaemonOptions {
+    /// The configuration file, where one was named.
+    pub config: Option<PathBuf>,
+}
+
+pub fn load_config(options: &DaemonOptions) -> Result<SiteConfig, DaemonError> {
+    let user_dirs = UserDirs::from_environment();
+    let config = match &options.config {
+        Some(path) => dc_config::read_config_file(path, &user_dirs),
+        None => dc_config::load(&user_dirs),
+    };
+    config.map_err(|error| DaemonError::Startup(error.to_string()))
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MailTransport {
+    Command(PathBuf),
+    Server(HostPort),
+}
+
+impl MailTransport {
+    pub fn from_config(config: &dc_config::SchedulerSettings) -> Option<Self> {
+        config
+            .mail_command
+            .clone()
+            .map(Self::Command)
+            .or_else(|| config.mail_server.clone().map(Self::Server))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SubmitFilterProgram {
+    pub path: PathBuf,
+    pub timeout: Duration,
+}
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct DaemonSettings {

@@ -1,8 +1,8 @@
 //! Reads dc.toml again, and builds the policy from it and from the definitions of commands. A thread does that, since a
 //! large file and the look-ups of its users take longer than the scheduler's loop may stand still.
 
-use super::net::connections::WaitingClient;
-use super::{DaemonOptions, DaemonSettings, startup};
+use crate::daemon::net::connections::WaitingClient;
+use crate::daemon::settings::{DaemonOptions, DaemonSettings, load_config};
 use crate::site_policy::merge::CommandDefinitions;
 use crate::site_policy::{SitePolicy, UserIds};
 use dc_config::SiteConfig;
@@ -46,7 +46,7 @@ impl SettingsSource {
         &mut self,
         of_commands: &CommandDefinitions,
     ) -> Result<Box<(SiteConfig, DaemonSettings)>, String> {
-        let mut config = startup::load_config(&self.options).map_err(|error| error.to_string())?;
+        let mut config = load_config(&self.options).map_err(|error| error.to_string())?;
         config.policy.forget_effective_settings();
         let mut users = UserIds::default();
         let settings = DaemonSettings::new(&config, SitePolicy::new(&config, of_commands, &mut users))?;

@@ -1,77 +1,43 @@
 //! Starts a daemon from a configuration: the state directory is opened and replayed, then connections are
 //! accepted.
 
-use super::accounting::Accounting;
-use super::alarms::AlarmMonitor;
-use super::groups::GroupLookups;
-use super::journal::SchedulerJournal;
-use super::net::connections::Connections;
-use super::net::listeners::SchedulerListeners;
-use super::providers::NodeProviders;
-use super::requests::submit::Submissions;
-use super::services::statistics::StatisticsCounter;
-use super::services::time_limit_warnings::TimeLimitWarnings;
-use super::settings_reader::{NewSettings, SettingsChange, SettingsReader};
-use super::signals::DaemonSignals;
-use super::submit_filter::SubmitFilter;
-use super::{
-    Daemon, DaemonError, DaemonLeadership, DaemonOptions, DaemonSettings, JournalReplay, MetricsServer,
-    settings,
-};
-use dc_config::{SiteConfig, UserDirs};
+use crate::daemon::accounting::Accounting;
+use crate::daemon::alarms::AlarmMonitor;
+use crate::daemon::clock;
+use crate::daemon::dispatch::Daemon;
+use crate::daemon::error::DaemonError;
+use crate::daemon::full_disk::open_store_when_there_is_room;
+use crate::daemon::groups::GroupLookups;
+use crate::daemon::heap::HugePageCollapser;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::journal::open::open_journal_store;
+use crate::daemon::journal::replay::JournalReplay;
+use crate::daemon::leadership::DaemonLeadership;
+use crate::daemon::net::connections::Connections;
+use crate::daemon::net::listeners::SchedulerListeners;
+use crate::daemon::providers::NodeProviders;
+use crate::daemon::providers::commands::add_command_providers;
+use crate::daemon::requests::submit::Submissions;
+use crate::daemon::services::metrics::MetricsServer;
+use crate::daemon::services::statistics::StatisticsCounter;
+use crate::daemon::services::time_limit_warnings::TimeLimitWarnings;
+use crate::daemon::settings::{self, DaemonOptions, DaemonSettings, load_config};
+use crate::daemon::settings_reader::{NewSettings, SettingsChange, SettingsReader};
+use crate::daemon::signals::DaemonSignals;
+use crate::daemon::submit_filter::SubmitFilter;
+use dc_config::SiteConfig;
 use dcsched_core::cluster::ClusterEvent;
-use dcsched_store::{JournalStore, RecoveredState, StoreError, StoreOptions};
+use dcsched_store::{JournalStore, RecoveredState};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Instant;
 use tracing::{info, warn};
-
-/// Limit on the journal bytes in memory that wait to be written to disk. The longest job submission fits beside others.
-const JOURNAL_PENDING_BYTES_MAX: u64 = 24 << 20;
-/// Size of a journal segment. It is limited because a start and each snapshot read a whole segment into memory.
-const JOURNAL_SEGMENT_BYTES: u64 = 8 << 20;
-
-pub fn load_config(options: &DaemonOptions) -> Result<SiteConfig, DaemonError> {
-    let user_dirs = UserDirs::from_environment();
-    let config = match &options.config {
-        Some(path) => dc_config::read_config_file(path, &user_dirs),
-        None => dc_config::load(&user_dirs),
-    };
-    config.map_err(|error| DaemonError::Startup(error.to_string()))
-}
 
 /// Checks the configuration and returns its path, if there is a file.
 pub fn check_config(options: &DaemonOptions) -> Result<Option<PathBuf>, DaemonError> {
     let config = load_config(options)?;
     DaemonSettings::from_config(&config).map_err(DaemonError::Startup)?;
     Ok(config.file)
-}
-
-pub(crate) fn store_options() -> StoreOptions {
-    StoreOptions {
-        pending_bytes: JOURNAL_PENDING_BYTES_MAX,
-        segment_bytes: JOURNAL_SEGMENT_BYTES,
-        ..StoreOptions::default()
-    }
-}
-
-/// Opens the state directory; for a cluster of one user it is made if missing.
-pub(super) fn open_journal_store(
-    settings: &DaemonSettings,
-) -> Result<(JournalStore, RecoveredState), StoreError> {
-    let open = || JournalStore::open_on(Arc::new(dc_sys::files::RealDisk), &settings.state, store_options());
-    match open() {
-        Err(StoreError::NotInitialized { dir }) if settings.is_single_user => {
-            if let Some(above) = dir.parent() {
-                let _ = std::fs::create_dir_all(above);
-            }
-            let cluster = dcsched_store::init(&dir)?;
-            info!(%cluster, "created {} for a new cluster", dir.display());
-            open()
-        }
-        other => other,
-    }
 }
 
 /// Raises the limit on open files, since each connection takes a descriptor.
@@ -100,7 +66,9 @@ pub fn run(options: DaemonOptions) -> Result<(), DaemonError> {
     if let Some(failover) = start.config.failover.clone() {
         return crate::failover::run(start, &failover);
     }
-    let Some(opened) = start.open_store_when_there_is_room()? else { return Ok(()) };
+    let Some(opened) = open_store_when_there_is_room(&start.settings, &mut start.signals)? else {
+        return Ok(());
+    };
     let mut daemon = start.into_standalone(opened)?;
     daemon.serve()?;
     daemon.shut_down()
@@ -112,7 +80,7 @@ pub(crate) struct DaemonStartup {
     pub config: SiteConfig,
     pub settings: DaemonSettings,
     pub signals: DaemonSignals,
-    huge_pages: super::HugePageCollapser,
+    huge_pages: HugePageCollapser,
     started: Instant,
 }
 
@@ -134,7 +102,7 @@ impl DaemonStartup {
         let config = load_config(&options)?;
         let settings = DaemonSettings::from_config(&config).map_err(DaemonError::Startup)?;
         raise_open_file_limit(&settings);
-        let huge_pages = super::HugePageCollapser::from_current_heap_end();
+        let huge_pages = HugePageCollapser::from_current_heap_end();
         let started = Instant::now();
         Ok(Self { options, config, settings, signals, huge_pages, started })
     }
@@ -164,8 +132,7 @@ impl DaemonStartup {
             &recovered.records,
         )?;
         let snapshot_bytes = recovered.state.len() as u64;
-        let axis =
-            super::clock::init_time_axis(replay.core.jobs().time_axis(), replay.aux_state.ledger.clock(), 0);
+        let axis = clock::init_time_axis(replay.core.jobs().time_axis(), replay.aux_state.ledger.clock(), 0);
         drop(recovered);
         let metrics = MetricsServer::start(settings).map_err(DaemonError::Startup)?;
         let read_ms = self.elapsed_ms();
@@ -201,7 +168,7 @@ impl DaemonStartup {
         let journal = SchedulerJournal::new(store, aux_state, last_record, snapshot_bytes);
         let listeners = SchedulerListeners::open(&settings, settings::cluster_id(cluster))
             .map_err(DaemonError::Startup)?;
-        super::providers::commands::add_command_providers(&config.command_providers, &mut core);
+        add_command_providers(&config.command_providers, &mut core);
         let providers = NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
         let connections = Connections::new().map_err(system_error)?;
         let groups = GroupLookups::new(config.policy.group_names()).map_err(system_error)?;

@@ -3,7 +3,8 @@
 use super::keys::ReplicatedKeyFiles;
 use super::log::EtcdLogEntry;
 use crate::daemon::{
-    DaemonError, DaemonSettings, JournalReplay, format_db_error, is_snapshot_due, store_options,
+    DaemonError, DaemonSettings, JournalReplay, UnwrittenJobs, format_db_error, is_snapshot_due,
+    store_options,
 };
 use dc_model::Record;
 use dc_model::cluster::ClusterRecord;
@@ -139,7 +140,7 @@ impl StandbyState {
         let Ok(AccountingRecord::Booked { count }) = AccountingRecord::decode(kind, payload) else {
             return Ok(());
         };
-        let closed = self.replay.aux_state.unwritten_jobs(count as usize, self.history_bytes_max);
+        let closed = UnwrittenJobs::oldest(&self.replay.aux_state, count as usize, self.history_bytes_max);
         closed.write(&self.accounting_db)
     }
 

@@ -2,10 +2,10 @@
 
 use super::ReportedEnd;
 use crate::daemon::clock;
+use crate::daemon::jobs::job_cache::JobCache;
 use crate::daemon::journal::aux_state::AuxiliaryJournalState;
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use crate::daemon::query::details::{cause_of_end, cause_of_state};
-use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::query::rows;
 use dc_job::job::{DurableJobState, JobPhase};
 use dc_model::cluster::BilledResources;

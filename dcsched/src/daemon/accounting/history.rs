@@ -3,7 +3,8 @@
 
 use super::entries::{EntryBuilder, pays_for_idle_cores};
 use crate::daemon::clock;
-use crate::daemon::requests::caller::Caller;
+use crate::daemon::journal::aux_state::request_for_history;
+use crate::daemon::net::caller::Caller;
 use dc_model::JobId;
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::RunId;
@@ -140,14 +141,6 @@ impl EntryBuilder<'_> {
         }
         query
     }
-}
-
-/// Encodes a request without the parts that only a run needs. The state that a job resumes from stays if it is small,
-/// since its decisions build on it.
-pub fn request_for_history(request: &ResourceRequest) -> Vec<u8> {
-    let is_small = request.resume_state.len() <= JOB_RECORD_BYTES_MAX;
-    let resume_state = if is_small { request.resume_state.clone() } else { Vec::new() };
-    ResourceRequest { inputs: Vec::new(), resume_state, ..request.clone() }.to_bytes()
 }
 
 /// Shortens what the core has of a job to what a stored history would have.

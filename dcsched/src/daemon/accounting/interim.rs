@@ -3,9 +3,10 @@
 use super::Accounting;
 use super::entries::pays_for_idle_cores;
 use super::recorder::DecisionRecorder;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
+use crate::daemon::jobs::job_cache::JobCache;
 use crate::daemon::journal::SchedulerJournal;
-use crate::daemon::query::job_cache::JobCache;
-use crate::daemon::{DaemonError, clock};
 use dc_model::SubtaskId;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dcsched_accounting::interim::interim_entry;

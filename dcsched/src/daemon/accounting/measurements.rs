@@ -3,9 +3,10 @@
 use super::Accounting;
 use super::entries::EntryBuilder;
 use super::recorder::DecisionRecorder;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use crate::daemon::journal::SchedulerJournal;
-use crate::daemon::nodes::node_name;
-use crate::daemon::{DaemonError, clock};
+use crate::daemon::node_names::node_name;
 use dc_model::cluster::query::accounting::AccountingEntry;
 
 use dc_model::cluster::RunId;

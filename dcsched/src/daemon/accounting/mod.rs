@@ -14,13 +14,12 @@ mod task_runs;
 mod usage;
 mod worker;
 
-pub use history::request_for_history;
 pub(crate) use worker::{UnwrittenJobs, format_db_error};
 
-use super::DaemonError;
-use super::journal::SchedulerJournal;
-use super::journal::aux_state::AuxiliaryJournalState;
-use super::query::job_cache::JobCache;
+use crate::daemon::error::DaemonError;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::journal::aux_state::AuxiliaryJournalState;
 use dc_model::Outcome;
 use dc_model::cluster::ClusterRecord;
 use dc_model::wire::AttemptUsage;

@@ -1,7 +1,7 @@
 //! Accounting entries of the single runs of a job that was requeued. docs/design/accounting.md has the rules.
 
 use super::entries::{EntryBuilder, format_node_list, pays_for_idle_cores};
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS, REQUEUED_STATE};
 use dc_model::cluster::{BilledResources, NodeState};
 use dc_model::{GiveUp, JobEndState, Outcome, Record, SubtaskId};

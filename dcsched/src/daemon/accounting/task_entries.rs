@@ -2,7 +2,7 @@
 
 use super::entries::{EntryBuilder, format_node_list};
 use crate::daemon::clock;
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::JobState;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};

@@ -1,7 +1,7 @@
 //! Answers queries for the usage of running jobs and of nodes.
 
 use super::Accounting;
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use dc_model::cluster::RunId;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::query::history::{JobUsage, JobUsageDetails, JobUsageFilter, NodeUsage};

@@ -4,16 +4,18 @@
 use super::Accounting;
 use super::entries::EntryBuilder;
 use super::history::HistoryQuery;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::journal::aux_state::AuxiliaryJournalState;
+use crate::daemon::net::caller::Caller;
 use crate::daemon::net::connections::{Connections, WaitingClient};
-use crate::daemon::requests::caller::Caller;
-use crate::daemon::{DaemonError, clock};
 use dc_cli::zone::local_zone;
-use dc_model::cluster::ToClient;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, JOBS_PER_PAGE,
 };
 use dc_model::cluster::query::privacy::Listed;
+use dc_model::cluster::{RunId, ToClient};
 use dc_sys::mailbox::Mailbox;
 use dcsched_accounting::database::{self, AccountingReader};
 use dcsched_accounting::history::table::HistoryBatch;
@@ -110,11 +112,19 @@ pub(crate) fn format_db_error(verb: &str, path: &Path, error: &database::Account
 
 /// Ended jobs that the database may lack.
 pub(crate) struct UnwrittenJobs {
-    pub entries: Vec<Arc<AccountingEntry>>,
-    pub histories: HistoryBatch,
+    entries: Vec<Arc<AccountingEntry>>,
+    histories: HistoryBatch,
 }
 
 impl UnwrittenJobs {
+    /// The oldest `count` entries that the database may lack, with their histories.
+    pub fn oldest(aux_state: &AuxiliaryJournalState, count: usize, table_bytes_max: u64) -> Self {
+        let entries: Vec<_> = aux_state.ledger.unwritten_entries().iter().take(count).cloned().collect();
+        let keys = entries.iter().filter(|entry| entry.run == 0).map(|entry| RunId::of_entry(entry));
+        let histories = keys.filter_map(|of| Some((of, aux_state.histories.unwritten(of)?))).collect();
+        Self { entries, histories: HistoryBatch { histories, table_bytes_max } }
+    }
+
     /// Writes them durably to the database at `path`.
     pub fn write(&self, path: &Path) -> Result<(), database::AccountingDbError> {
         database::write_entries_and_histories(path, with_user_names(&self.entries), &self.histories)
@@ -210,7 +220,7 @@ impl Accounting {
                     count: closed.len().min(ENTRIES_PER_WRITE_MAX),
                 },
                 AccountingWriteState::AfterSync { mark, count } if journal.is_durable(mark) => {
-                    let jobs = journal.aux_state().unwritten_jobs(count, history_bytes_max);
+                    let jobs = UnwrittenJobs::oldest(journal.aux_state(), count, history_bytes_max);
                     let _ = self.worker.work.send(AccountingTask::Write(jobs));
                     AccountingWriteState::Busy
                 }

@@ -1,12 +1,13 @@
 //! The conditions of dc-alarms(7), from the core's views and what hosts report. The metrics use the same facts.
 
 use super::AlarmCheck;
+use crate::daemon::clock;
 use crate::daemon::clock_skew::{ClockSkewMonitor, format_clock_skew};
 use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::leadership::DaemonLeadership;
 use crate::daemon::nodes::NodeLinks;
 use crate::daemon::providers::NodeProviders;
 use crate::daemon::settings::duration_ns;
-use crate::daemon::{DaemonLeadership, clock};
 use dc_model::TimeSpec;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::{FailoverMemberRow, HeadHostStatus};

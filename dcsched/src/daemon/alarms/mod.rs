@@ -2,14 +2,17 @@
 //! is durable. The core's `alarm` decides.
 
 pub mod findings;
-pub mod records;
 
-use super::journal::SchedulerJournal;
-use super::services::site_command;
-use super::services::site_command::{BackgroundTaskQueue, SiteCommand};
-use super::settings::duration_ns;
-use super::text::sanitize_line;
-use super::{DaemonError, DaemonLeadership, DaemonSettings, clock};
+use crate::daemon::error::DaemonError;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::journal::aux_state::alarms::{
+    ALARM_RECORD_TYPE, BACKUP_TIMES_RECORD_TYPE, BackupTimes, DurableAlarmState, encode_alarm_record,
+};
+use crate::daemon::leadership::DaemonLeadership;
+use crate::daemon::settings::{DaemonSettings, duration_ns};
+use crate::daemon::site_command::{BackgroundTaskQueue, SiteCommand};
+use crate::daemon::text::sanitize_line;
+use crate::daemon::{clock, site_command};
 use crate::host_status::start_host_sampler;
 use dc_config::AlarmSettings;
 use dc_model::Tick;
@@ -19,7 +22,6 @@ use dc_model::syntax::escape::escape_controls;
 use dc_model::syntax::hostlist;
 use dc_sys::files::BackgroundSampler;
 use dcsched_core::alarm::{Alarm, AlarmCondition, AlarmHoldTimers, AlarmKey, AlarmPhase, HealthFinding};
-use records::{ALARM_RECORD_TYPE, BACKUP_TIMES_RECORD_TYPE, BackupTimes, DurableAlarmState};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
@@ -96,7 +98,7 @@ impl AlarmCheck {
         let watched_s = if recorded.watched_s > 0 { recorded.watched_s } else { self.now_s };
         let backup = BackupTimes { taken_s, watched_s };
         if backup != recorded {
-            journal.append_aux_record(records::encode_alarm_record(BACKUP_TIMES_RECORD_TYPE, &backup))?;
+            journal.append_aux_record(encode_alarm_record(BACKUP_TIMES_RECORD_TYPE, &backup))?;
         }
         Ok(())
     }
@@ -147,7 +149,7 @@ impl AlarmMonitor {
     }
 
     fn journal_alarm(&mut self, journal: &mut SchedulerJournal, alarm: &Alarm) -> Result<(), DaemonError> {
-        journal.append_aux_record(records::encode_alarm_record(ALARM_RECORD_TYPE, alarm))?;
+        journal.append_aux_record(encode_alarm_record(ALARM_RECORD_TYPE, alarm))?;
         self.mark = journal.last_appended_record();
         Ok(())
     }

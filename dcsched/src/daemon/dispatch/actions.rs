@@ -1,11 +1,14 @@
 //! Carries out the core's actions: records go into the journal, messages to nodes and commands.
 
+use super::Daemon;
+use crate::daemon::clock_skew;
+use crate::daemon::error::DaemonError;
+use crate::daemon::node_names::node_name;
 use crate::daemon::nodes::preemption::{self, VictimNotice};
-use crate::daemon::nodes::{hook_variables, launch, node_name, notices};
+use crate::daemon::nodes::{hook_variables, launch, notices};
 use crate::daemon::providers::commands::run_provider_command;
 use crate::daemon::services::{mail, notify};
 use crate::daemon::subscriptions::job_failure_report;
-use crate::daemon::{Daemon, DaemonError, clock_skew};
 use dc_job::job::launch_order::attempt_launch_order;
 use dc_model::cluster::control::{ControlRecord, TaskChange};
 use dc_model::cluster::occupancy::OccupancyOrder;

@@ -1,13 +1,16 @@
 //! Requests that cancel, signal or change jobs, or drain nodes, and take more than one step of the core.
 
+use super::Daemon;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
+use crate::daemon::journal::aux_state::pending_signals::UserSignal;
 use crate::daemon::net::authorization::Permission;
-use crate::daemon::nodes::node_name;
-use crate::daemon::nodes::pending_signals::UserSignal;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
+use crate::daemon::node_names::node_name;
 use crate::daemon::nodes::self_drain::requested_drain_reason;
-use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
+use crate::daemon::nodes::starters::node_of_subtask;
 use crate::daemon::requests::{array_tasks, change, operator, self_stop, stop};
 use crate::daemon::submit_filter::{self, FilterSubject, JobUpdate, UpdateAnswers};
-use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::StopReason;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
@@ -103,7 +106,7 @@ impl Daemon {
                 "that task of job {job} is suspended, and gets no signal: cancel it, or have an operator continue it"
             ).into());
         }
-        let only_on = only.and_then(|subtask| stop::node_of_subtask(&view, subtask));
+        let only_on = only.and_then(|subtask| node_of_subtask(&view, subtask));
         if i32::from(signal) != nix::libc::SIGCONT
             && let Some(node) = self.links.unanswered_launches.overdue_node(clock::now(), job, only_on)
         {

@@ -1,11 +1,13 @@
 //! Changes of the trusted keys, and the requests about fail-over. With fail-over a reply waits until the change is
 //! committed, so that every later leader has it.
 
+use super::Daemon;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
 use crate::daemon::net::connections::ConnectionId;
 use crate::daemon::net::enrol::authorize_enrolment;
-use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
-use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::JobId;
 use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{EnrolRequest, ToClient};

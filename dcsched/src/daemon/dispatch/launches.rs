@@ -1,8 +1,10 @@
 //! Opens starters and launches ranks. A launch is the last of several messages to its node, and needs the earlier ones.
 
+use super::Daemon;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use crate::daemon::nodes::{launch, notices, preemption, slurm_variables};
 use crate::daemon::services::time_limit_warnings::LATE_LAUNCH_NS;
-use crate::daemon::{Daemon, DaemonError, clock};
 use dc_job::job::GangMember;
 use dc_job::job::launch_order::gang_launch_order;
 use dc_model::cluster::ToNode;

@@ -1,11 +1,14 @@
 //! Messages from nodes: registrations, heartbeats, and the reports of starters.
 
+use super::Daemon;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
+use crate::daemon::net::caller::HandlerError;
 use crate::daemon::net::connections::{ConnectionId, NodeConnectionInfo};
+use crate::daemon::node_names::node_name;
 use crate::daemon::nodes::starters::decode_starter_report;
-use crate::daemon::nodes::{node_name, registration, self_drain, silence};
-use crate::daemon::requests::caller::HandlerError;
+use crate::daemon::nodes::{registration, self_drain, silence};
 use crate::daemon::text::sanitize_line;
-use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::node::{FromNode, NodeRegisterMessage};
 use dc_model::cluster::node_jobs::NodeJobList;
 use dc_model::cluster::{RankProgress, ToClient, ToNode};

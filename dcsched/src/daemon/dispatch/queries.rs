@@ -1,15 +1,16 @@
 //! Requests that only read. Their answers come from read-only views of the core and the components.
 
+use super::Daemon;
 use crate::daemon::alarms::alarm_rows;
+use crate::daemon::definitions;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
 use crate::daemon::nodes::slurm_variables::running_script_variables;
 use crate::daemon::query::listing::{JobListing, ROWS_PER_MESSAGE_MAX};
 use crate::daemon::query::node_rows::NodeListing;
 use crate::daemon::query::site;
-use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
-use crate::daemon::requests::submission::RawSubmission;
+use crate::daemon::submission::RawSubmission;
 use crate::daemon::submit_filter::{self, FilterSubject};
-use crate::daemon::{Daemon, definitions};
 use dc_model::JobUuid;
 use dc_model::cluster::{PolicyRequest, SchedulerQuery, ToClient};
 use dc_sys::files::escaped;

@@ -1,15 +1,17 @@
 //! Client requests: each waits if it must, is authorized, and then passed to the core or answered directly.
 
+use super::Daemon;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
 use crate::daemon::net::connections::{ConnectionId, WaitingClient};
 use crate::daemon::query::node_rows::NodeListing;
-use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
 use crate::daemon::requests::control::OrderCheck;
 use crate::daemon::requests::{operator, script_run, spelling, stop};
 use crate::daemon::services::cron;
 use crate::daemon::settings_reader::SettingsChange;
 use crate::daemon::subscriptions::{AttachRequest, SubscriptionSource};
-use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::JobUuid;
 use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{CancelOutcome, FromClient, SchedulerQuery, ToClient};

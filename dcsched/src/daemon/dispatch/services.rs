@@ -1,14 +1,16 @@
 //! The work that falls due by time, or that helper threads report: the date, the policy, warnings, providers, alarms and
 //! metrics.
 
+use super::Daemon;
 use crate::daemon::alarms::findings::HealthView;
-use crate::daemon::groups::records::UserGroupTable;
+use crate::daemon::error::DaemonError;
+use crate::daemon::journal::aux_state::groups::UserGroupTable;
 use crate::daemon::nodes::signal_delivery::SignalDelivery;
 use crate::daemon::requests::queues;
 use crate::daemon::services::mail;
 use crate::daemon::services::metrics::LeaderFigures;
 use crate::daemon::services::time_limit_warnings::TimeLimitWarningKind;
-use crate::daemon::{Daemon, DaemonError, clock, clock_skew};
+use crate::daemon::{clock, clock_skew};
 use dc_model::cluster::NodeState;
 use dc_model::{SubtaskId, Tick};
 use dcsched_core::cluster::{ClusterEvent, JobId};

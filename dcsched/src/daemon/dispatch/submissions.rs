@@ -1,18 +1,20 @@
 //! The way of a job into the core: admission, the site's submit filter, validation. Cron runs and `--notify` commands,
 //! which the scheduler submits for their users, take the same way.
 
+use super::Daemon;
 use crate::cron::tables::CronDecision;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
 use crate::daemon::net::connections::WaitingClient;
 use crate::daemon::nodes::journal_position::OLD_COPY_MESSAGE;
-use crate::daemon::requests::background_validation::ValidationResult;
-use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
-use crate::daemon::requests::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
 use crate::daemon::requests::submit;
 use crate::daemon::services::cron::{self, DueCronRun};
 use crate::daemon::services::node_merges::MergeStep;
+use crate::daemon::submission::background_validation::ValidationResult;
+use crate::daemon::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
 use crate::daemon::submit_filter::{self, FilterSubject};
-use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::JobUuid;
 use dc_model::cluster::{After, FromClient, ResourceRequest, ToClient, When};
 use dc_model::job::JobRecord;

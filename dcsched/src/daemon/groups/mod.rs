@@ -2,17 +2,16 @@
 //! (docs/design/group-states.md). A thread asks the directory service, and the journal keeps its last answers.
 
 mod directory;
-pub mod records;
 
-use super::clock;
-use super::net::authorization::Principal;
 use crate::cron::tables::CronTables;
+use crate::daemon::clock;
+use crate::daemon::journal::aux_state::groups::UserGroupTable;
+use crate::daemon::net::authorization::Principal;
 use dc_model::Tick;
 use dc_model::cluster::{FromClient, SchedulerQuery};
 use dc_sys::mailbox::Mailbox;
 use dcsched_core::cluster::Cluster;
 use directory::{DirectoryClient, GroupAnswer, GroupQuestion};
-use records::UserGroupTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc::{Sender, channel};

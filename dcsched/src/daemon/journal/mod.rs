@@ -5,13 +5,15 @@
 //! each decision's last record is kept until it is durable.
 
 pub(super) mod aux_state;
+pub(super) mod open;
 pub mod pieces;
 pub mod records;
 pub(super) mod replay;
 
-use super::DaemonError;
-use super::services::notify::PendingNotifications;
+use crate::daemon::clock;
+use crate::daemon::error::DaemonError;
 use aux_state::AuxiliaryJournalState;
+use aux_state::notifications::PendingNotifications;
 use dc_model::cluster::{ClusterRecord, SchedulerPosition};
 use dcsched_accounting::history::JobHistories;
 use dcsched_core::cluster::Cluster;
@@ -113,7 +115,7 @@ impl SchedulerJournal {
         Self {
             store,
             aux_state,
-            start: SchedulerPosition { history, run: super::clock::now(), record: last_record },
+            start: SchedulerPosition { history, run: clock::now(), record: last_record },
             is_old_copy: false,
             queued: VecDeque::new(),
             queued_bytes: 0,

@@ -3,8 +3,8 @@
 use super::aux_state::AuxiliaryJournalState;
 use super::pieces::PieceAssembler;
 use super::records;
-use crate::daemon::DaemonError;
-use crate::daemon::requests::submission::spec_from_bytes;
+use crate::daemon::error::DaemonError;
+use crate::daemon::jobs::spec::spec_from_bytes;
 use dc_model::cluster::ClusterRecord;
 use dc_model::codec::DecodeError;
 use dcsched_accounting::record::CLOSING_RECORD_KINDS;

@@ -3,7 +3,7 @@
 
 use super::authorization::{self, Permission, Principal};
 use super::listeners::SchedulerListeners;
-use crate::daemon::DaemonSettings;
+use crate::daemon::settings::DaemonSettings;
 use dc_model::cluster::{EnrolRequest, ToClient};
 use dc_net::{KeyOwnershipClaim, PeerName, UnixSeconds};
 use dc_sys::files::escaped;

@@ -2,6 +2,7 @@
 
 mod accept;
 pub(super) mod authorization;
+pub(super) mod caller;
 pub(super) mod connections;
 pub(super) mod enrol;
 pub(crate) mod listeners;

@@ -1,9 +1,10 @@
 //! Sends nodes the addresses of the other nodes, so that data passes directly between them.
 
-use super::{NodeLinks, node_name};
+use super::NodeLinks;
 use crate::daemon::clock;
 use crate::daemon::net::connections::Connections;
 use crate::daemon::net::listeners::SchedulerListeners;
+use crate::daemon::node_names::node_name;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::node_jobs::JobOnNode;

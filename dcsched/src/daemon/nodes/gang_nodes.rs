@@ -1,8 +1,8 @@
 //! What all nodes of a gang are told about each other. Computed for each node anew, it would take a time that grows
 //! with the square of the gang's size.
 
-use super::node_name;
 use super::slurm_variables::job_env_value;
+use crate::daemon::node_names::node_name;
 use dc_job::job::launch_order::distinct_nodes;
 use dc_model::job::JobRecord;
 use dc_model::slurm::{format_per_node_counts, tasks_per_node};

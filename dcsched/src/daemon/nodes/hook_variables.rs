@@ -1,8 +1,8 @@
 //! The variables of prolog and epilog that only the scheduler knows.
 
-use super::node_name;
 use super::slurm_variables::partition_name;
-use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::node_names::node_name;
 use dc_model::SubtaskId;
 use dc_model::cluster::occupancy::Occupancy;
 use dc_model::slurm::format_per_node_counts;

@@ -1,10 +1,10 @@
 //! What the scheduler adds to the orders that open a starter and launch ranks, and which of them wait for the journal.
 
+use super::hello::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
 use super::silence::look_interval_of;
 use super::starters::FRAME_BYTES_MAX;
-use crate::daemon::DaemonSettings;
-use crate::daemon::query::job_cache::DecodedJob;
-use crate::daemon::requests::submission::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
+use crate::daemon::jobs::job_cache::DecodedJob;
+use crate::daemon::settings::DaemonSettings;
 use dc_model::cluster::{ClusterRecord, MoveNote, ToNode};
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, GangLaunch, ScriptMemory, StarterPlacement};

@@ -5,6 +5,7 @@
 mod addresses;
 mod fences;
 mod gang_nodes;
+pub(super) mod hello;
 pub(super) mod hook_variables;
 pub(super) mod journal_position;
 mod large_fences;
@@ -12,7 +13,6 @@ pub(super) mod launch;
 mod node_lists;
 pub(super) mod notices;
 mod output_clocks;
-pub(super) mod pending_signals;
 pub(super) mod preemption;
 pub(super) mod registration;
 pub(super) mod self_drain;
@@ -23,7 +23,8 @@ pub(super) mod starters;
 pub(super) mod stop_signals;
 mod unanswered_launches;
 
-use super::net::connections::{ConnectionId, Connections};
+use crate::daemon::net::connections::{ConnectionId, Connections};
+use crate::daemon::node_names::node_name;
 use dc_model::JobUuid;
 use dc_model::cluster::ToNode;
 use dc_model::wire::EnforcedLimits;
@@ -99,25 +100,6 @@ pub struct NodeLinks {
     pub unanswered_launches: UnansweredLaunches,
     /// The number of users' signals that this run of dcsched has accepted.
     signal_count: u64,
-}
-
-/// A node's name, or its number if it has been forgotten.
-pub fn node_name(core: &Cluster, node: NodeId) -> String {
-    match core.nodes().get(node) {
-        Some(view) => view.name().to_owned(),
-        None => format!("node {node}"),
-    }
-}
-
-/// The names of the nodes of an array's task whose script runs on `first`, beginning with that one.
-pub fn node_names_of_task(core: &Cluster, array: JobId, index: u32, first: NodeId) -> Vec<String> {
-    let mut names = vec![node_name(core, first)];
-    for held in core.allocations().nodes_of_script(array, Some(index), first) {
-        if held.node != first {
-            names.push(node_name(core, held.node));
-        }
-    }
-    names
 }
 
 impl NodeLinks {

@@ -1,6 +1,6 @@
 //! Notices that the scheduler adds to a script's output. Each is sent ahead of the launch or stop that it explains.
 
-use super::node_name;
+use crate::daemon::node_names::node_name;
 use dc_job::job::JobPhase;
 use dc_model::job::FailurePolicy;
 use dc_model::syntax::size::format_size;

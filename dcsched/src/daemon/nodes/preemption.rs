@@ -1,6 +1,6 @@
 //! The messages of preemption and of moves: the fetching of checkpoints, and the lines for the victim's user.
 
-use super::node_name;
+use crate::daemon::node_names::node_name;
 use dc_model::cluster::MoveCause;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, SubtaskId};

@@ -3,9 +3,9 @@
 use super::journal_position::OLD_COPY_MESSAGE;
 use super::self_drain::MissingHardware;
 use super::{NodeLinks, NodeRuntimeInfo};
-use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::{Permission, Principal, is_authorized};
 use crate::daemon::net::connections::{ConnectionId, Connections, PeerConnection, PeerKind};
+use crate::daemon::settings::DaemonSettings;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::node::{KillMode, NodeRegisterMessage};
 use dc_model::wire::EnforcedLimits;

@@ -1,7 +1,8 @@
 //! Nodes that drain and resume themselves. A drained node keeps its first reason, unless the new one is harder to get
 //! rid of. So a node never resumes by itself while an operator or another cause wants it drained.
 
-use super::{NodeLinks, node_name};
+use super::NodeLinks;
+use crate::daemon::node_names::node_name;
 use crate::daemon::text::sanitize_line;
 use dc_model::cluster::NodeCheck;
 use dc_model::cluster::occupancy::OccupancyReport;

@@ -2,12 +2,14 @@
 //! its node until the starter has confirmed it. A starter ignores a number that it has seen.
 
 use super::NodeLinks;
-use super::pending_signals::{DeliveredSignals, NumberedSignal, PendingSignal, UserSignal};
+use super::starters::node_of_subtask;
 use super::stop_signals::StopSignal;
-use crate::daemon::DaemonError;
+use crate::daemon::error::DaemonError;
 use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::journal::aux_state::pending_signals::{
+    DeliveredSignals, NumberedSignal, PendingSignal, UserSignal,
+};
 use crate::daemon::net::connections::Connections;
-use crate::daemon::requests::stop::node_of_subtask;
 use dc_model::SubtaskId;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::control::{ControlRecord, TaskChange};

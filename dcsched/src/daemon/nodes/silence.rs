@@ -1,8 +1,8 @@
 //! Tells the [`SilenceJudge`] what the cluster knows of a job, and returns its orders for the starters.
 
-use super::node_name;
 use crate::daemon::clock;
-use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::node_names::node_name;
 use dc_job::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit, look_interval_ms};
 use dc_model::JobUuid;
 use dc_model::wire::FromStarter;

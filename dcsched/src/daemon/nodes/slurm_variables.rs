@@ -2,9 +2,9 @@
 //! submitting command sets all others.
 
 use super::gang_nodes::GangNodes;
-use super::node_name;
-use crate::daemon::DaemonSettings;
-use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::node_names::node_name;
+use crate::daemon::settings::DaemonSettings;
 use dc_model::GresDevice;
 use dc_model::SubtaskId;
 use dc_model::args::encode_variable_entry;

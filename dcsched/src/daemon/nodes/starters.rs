@@ -5,11 +5,11 @@ use super::stop_signals::StopSignal;
 use crate::daemon::clock;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::Connections;
-use crate::daemon::requests::stop::node_of_subtask;
+use dc_job::job::SubtaskPhase;
 use dc_model::cluster::ToNode;
 use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dcsched_core::cluster::{Cluster, JobId, NodeId};
+use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
 use std::ops::RangeInclusive;
 use tracing::error;
 
@@ -27,6 +27,17 @@ pub fn decode_starter_report(frame: &[u8]) -> Result<FromStarter, String> {
         None => return Err("the frame is truncated".to_owned()),
     };
     if buffer.has_partial_frame() { Err("extra bytes follow the frame".to_owned()) } else { Ok(report) }
+}
+
+/// The node on which a subtask's attempt runs. After a restart, the journal names it until the node reports.
+pub fn node_of_subtask(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
+    let job = view.job()?;
+    let entry = job.durable().subtasks.get(subtask.index())?;
+    if entry.phase == SubtaskPhase::Computing && job.is_unreported(subtask, entry.attempt) {
+        return Some(NodeId(entry.node));
+    }
+    let running = job.running(subtask).filter(|running| running.predecessor.is_none())?;
+    view.node_of_share(running.placement.node_share)
 }
 
 impl NodeLinks {

@@ -1,7 +1,9 @@
 //! The directory of a private scheduler: its configuration, its keys and its log.
 
-use super::super::net::listeners::SchedulerListeners;
-use super::super::{Daemon, DaemonOptions, settings, startup};
+use crate::daemon::dispatch::Daemon;
+use crate::daemon::net::listeners::SchedulerListeners;
+use crate::daemon::settings::{self, DaemonOptions};
+use crate::daemon::startup;
 use dc_net::private::{
     NodeBootIdentity, NodeBootMessage, NodeLaunchOrigin, local_host_addresses, write_secret,
 };

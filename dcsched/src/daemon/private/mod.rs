@@ -16,9 +16,11 @@ pub use hosts::{HostClusterPlan, HostFileEntry, serve_hosts};
 pub use provider_job::run_provider_nodes;
 pub use slurm_scheduler::{USERS_LOCK_FILE, run_allocation_scheduler};
 
-use super::event_loop::{LoopControl, PRIVATE_SCHEDULER_POLL_TOKEN};
-use super::net::poller::{PollEvent, PollInterest};
-use super::{Daemon, DaemonError, clock};
+use crate::daemon::clock;
+use crate::daemon::dispatch::Daemon;
+use crate::daemon::error::DaemonError;
+use crate::daemon::event_loop::{LoopControl, PRIVATE_SCHEDULER_POLL_TOKEN};
+use crate::daemon::net::poller::{PollEvent, PollInterest};
 use agent::LaunchAgent;
 use dc_model::Tick;
 use dc_net::private::discovery::DiscoveryRequest;

@@ -1,8 +1,8 @@
 //! Providers of the kind "command": runs the site's programs that start and stop nodes.
 
-use crate::daemon::nodes::node_name;
-use crate::daemon::services::site_command::SiteCommand;
+use crate::daemon::node_names::node_name;
 use crate::daemon::settings::duration_ns;
+use crate::daemon::site_command::SiteCommand;
 use dc_config::CommandProviderSettings;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{Cluster, NodeId, PowerRules, ProviderCommand};

@@ -5,8 +5,8 @@ mod keys;
 mod show;
 mod slurm;
 
-use super::net::listeners::SchedulerListeners;
-use super::settings::duration_ns;
+use crate::daemon::net::listeners::SchedulerListeners;
+use crate::daemon::settings::duration_ns;
 use dc_config::SiteConfig;
 use dc_model::Tick;
 use dc_model::cluster::NodeState;

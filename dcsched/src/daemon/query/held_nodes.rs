@@ -1,6 +1,6 @@
 //! The CPUs, memory and devices that a running job holds on each node, for `scontrol -d show job`.
 
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use dc_model::cluster::query::detail::{HeldNode, JobRunDetail};
 use dc_model::{CpuSet, GresDevice, SubtaskId};
 use dcsched_core::cluster::{Cluster, JobView, NodeId};

@@ -1,9 +1,9 @@
 //! Answers requests for lists of jobs and subtasks, split into messages of bounded length.
 
-use super::job_cache::JobCache;
 use super::progress::RunningAttempts;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::net::caller::Caller;
 use crate::daemon::nodes::NodeLinks;
-use crate::daemon::requests::caller::Caller;
 use dc_job::silence::SilenceJudge;
 use dc_model::SubtaskId;
 use dc_model::cluster::ToClient;

@@ -1,9 +1,7 @@
-//! Listings and details of jobs and nodes, and the cached data behind them.
+//! Listings and details of jobs and nodes, and the progress and expected starts that they show.
 
 pub(super) mod details;
-pub(super) mod failure_reason;
 mod held_nodes;
-pub(super) mod job_cache;
 pub(super) mod listing;
 pub(super) mod node_rows;
 pub(super) mod progress;

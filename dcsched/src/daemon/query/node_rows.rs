@@ -1,10 +1,11 @@
 //! Builds the rows of node listings from the core's views and what the nodes have said about themselves.
 
+use crate::daemon::clock;
 use crate::daemon::net::listeners::SchedulerListeners;
 use crate::daemon::nodes::NodeLinks;
 use crate::daemon::providers::NodeProviders;
+use crate::daemon::settings::DaemonSettings;
 use crate::daemon::text::truncate_text;
-use crate::daemon::{DaemonSettings, clock};
 use dc_model::cluster::{NodeRow, NodeState, PolicyRequest, SchedulingInfo};
 use dcsched_core::cluster::Refusal;
 use dcsched_core::cluster::{Cluster, JobId, NodeId, NodeView};

@@ -2,9 +2,9 @@
 
 use super::listing::JobListing;
 use crate::daemon::clock;
-use crate::daemon::nodes::node_name;
+use crate::daemon::net::caller::Caller;
+use crate::daemon::node_names::node_name;
 use crate::daemon::nodes::silence::describe_silence;
-use crate::daemon::requests::caller::Caller;
 use crate::daemon::text::truncate_text;
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;

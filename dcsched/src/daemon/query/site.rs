@@ -1,6 +1,7 @@
 //! Answers queries for the cluster's settings, queues and reservations.
 
-use crate::daemon::{DaemonSettings, clock};
+use crate::daemon::clock;
+use crate::daemon::settings::DaemonSettings;
 use dc_cli::zone::local_zone;
 use dc_config::policy::{PolicySettings, QueueSettings};
 use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};

@@ -2,7 +2,7 @@
 //! for it take a bounded share of the scheduler's time.
 
 use crate::daemon::clock;
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::ExpectedStart;
 use dcsched_core::cluster::{Cluster, ForecastStart};

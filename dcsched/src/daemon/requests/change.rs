@@ -1,9 +1,9 @@
 //! Requests that hold, release, change or requeue jobs. A request applies to all jobs that it names, or to none.
 
-use super::caller::Caller;
 use crate::daemon::clock;
+use crate::daemon::jobs::job_cache::JobCache;
 use crate::daemon::net::authorization::Permission;
-use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::net::caller::Caller;
 use crate::daemon::submit_filter::UpdateAnswers;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;

@@ -1,11 +1,11 @@
 //! Operators stop and start queues, set nodes down, reboot them, and suspend jobs. An order applies to all that it names,
 //! or to nothing.
 
-use super::caller::{Caller, Reply};
 use super::operator::{MOVE_LINES_MAX, find_nodes, nodes_line};
-use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, Reply};
 use crate::daemon::providers::NodeProviders;
+use crate::daemon::settings::DaemonSettings;
 use crate::daemon::text::sanitize_line;
 use dc_config::CheckpointStorage;
 use dc_model::cluster::NodeState;

@@ -2,8 +2,6 @@
 //! becomes events for the core and a reply.
 
 pub(super) mod array_tasks;
-pub(super) mod background_validation;
-pub(super) mod caller;
 pub(super) mod change;
 pub(super) mod control;
 pub(super) mod operator;
@@ -12,5 +10,4 @@ pub(super) mod script_run;
 pub(super) mod self_stop;
 pub(super) mod spelling;
 pub(super) mod stop;
-pub(super) mod submission;
 pub(super) mod submit;

@@ -1,9 +1,9 @@
 //! Operators drain, resume and forget nodes. A request applies to all nodes of its list or to none.
 
-use super::caller::{Caller, Reply};
 use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
-use crate::daemon::nodes::node_name;
+use crate::daemon::net::caller::{Caller, Reply};
+use crate::daemon::node_names::node_name;
 use dc_model::JobId;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::client::JobRef;

@@ -1,8 +1,8 @@
 //! The requests of commands in a batch script about that script: its state, and the record of its finished steps.
 
-use super::caller::{Caller, Reply};
 use crate::daemon::clock;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, Reply};
 use crate::daemon::services::time_limit_warnings::{TimeLimitWarnings, start_and_time_limit};
 use dc_model::cluster::ToClient;
 use dc_model::cluster::script_run::{DoneStep, ScriptRunState};

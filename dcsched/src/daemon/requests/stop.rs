@@ -1,13 +1,12 @@
 //! Stops jobs, and sends signals to their ranks.
 
-use super::caller::{Caller, Reply};
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, Reply};
 use crate::daemon::query::rows;
-use dc_job::job::SubtaskPhase;
+use dc_model::StopReason;
 use dc_model::cluster::CancelOutcome;
 use dc_model::cluster::client::JobRef;
-use dc_model::{StopReason, SubtaskId};
-use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, JobView, NodeId};
+use dcsched_core::cluster::{Cluster, ClusterEvent, JobId, JobView};
 use tracing::info;
 
 /// SIGTERM's number, with which a cancelled job ends.
@@ -81,17 +80,6 @@ pub fn job_to_signal(
 pub fn may_end_program(signal: u8) -> bool {
     use nix::libc::{SIGCONT, SIGSTOP, SIGTSTP, SIGWINCH};
     !matches!(i32::from(signal), SIGSTOP | SIGTSTP | SIGCONT | SIGWINCH)
-}
-
-/// The node on which a subtask's attempt runs. After a restart, the journal names it until the node reports.
-pub fn node_of_subtask(view: &JobView<'_>, subtask: SubtaskId) -> Option<NodeId> {
-    let job = view.job()?;
-    let entry = job.durable().subtasks.get(subtask.index())?;
-    if entry.phase == SubtaskPhase::Computing && job.is_unreported(subtask, entry.attempt) {
-        return Some(NodeId(entry.node));
-    }
-    let running = job.running(subtask).filter(|running| running.predecessor.is_none())?;
-    view.node_of_share(running.placement.node_share)
 }
 
 /// Whether a job is a step of srun whose script has restart files.

@@ -1,13 +1,15 @@
 //! Job submission. Small jobs are validated in the event loop, large ones in the background. All wait while the disk is
 //! behind.
 
-use super::background_validation::{BackgroundValidator, ValidationResult};
-use super::submission::{self, RawSubmission, SubmissionLimits, SubmissionRemarks, ValidatedSubmission};
-use crate::daemon::DaemonSettings;
+use crate::daemon::jobs::job_cache::JobCache;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::connections::{Connections, WaitingClient};
-use crate::daemon::query::job_cache::JobCache;
 use crate::daemon::services::mail::mail_warning;
+use crate::daemon::settings::DaemonSettings;
+use crate::daemon::submission::background_validation::{BackgroundValidator, ValidationResult};
+use crate::daemon::submission::{
+    self, RawSubmission, SubmissionLimits, SubmissionRemarks, ValidatedSubmission,
+};
 use dc_model::JobUuid;
 use dc_model::cluster::client::WARNING_REQUEST_ID;
 use dc_model::cluster::{LimitResource, LimitScope};

@@ -2,13 +2,13 @@
 
 use crate::cron::schedule::{self, CronSchedule};
 use crate::cron::tables::{self, CronDecision, CronRunHistory, CronTables, PreviousCronJob};
+use crate::daemon::error::DaemonError;
 use crate::daemon::journal::SchedulerJournal;
 use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
 use crate::daemon::net::connections::Connections;
-use crate::daemon::requests::caller::{Caller, HandlerError, Reply};
-use crate::daemon::requests::submission;
 use crate::daemon::text::sanitize_line;
-use crate::daemon::{DaemonError, clock};
+use crate::daemon::{clock, submission};
 use dc_model::Tick;
 use dc_model::cluster::cron::{CRON_ENTRIES_MAX, CronEntry, CronRequest, CronTable, NextCronRun};
 use dc_model::cluster::query::privacy::Listed;

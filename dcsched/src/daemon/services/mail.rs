@@ -1,37 +1,19 @@
 //! `--mail-type`: mails about a job, sent by SMTP or by the site's mail command. A mail is handed over once its event is
 //! on disk, and is not repeated after a restart.
 
-use super::site_command::{BackgroundTaskQueue, SiteCommand};
-use crate::daemon::DaemonSettings;
+use crate::daemon::jobs::job_cache::JobCache;
 use crate::daemon::journal::SchedulerJournal;
-use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::settings::{DaemonSettings, MailTransport};
+use crate::daemon::site_command::{BackgroundTaskQueue, SiteCommand};
 use crate::smtp;
-use dc_config::HostPort;
 use dc_model::cluster::{ClusterRecord, MailEvents, is_mail_address};
 use dc_model::syntax::escape::escape_controls;
 use dc_model::{JobEndState, Record, SubtaskId, exit};
 use dcsched_core::cluster::{Cluster, JobId, JobView, UNMET_DEPENDENCY_PREFIX};
 use nix::unistd::{Uid, User};
 use std::collections::VecDeque;
-use std::path::PathBuf;
 
 const NAME_CHARS_MAX: usize = 100;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MailTransport {
-    Command(PathBuf),
-    Server(HostPort),
-}
-
-impl MailTransport {
-    pub fn from_config(config: &dc_config::SchedulerSettings) -> Option<Self> {
-        config
-            .mail_command
-            .clone()
-            .map(Self::Command)
-            .or_else(|| config.mail_server.clone().map(Self::Server))
-    }
-}
 
 #[derive(Debug)]
 pub struct JobMail {

@@ -3,9 +3,10 @@
 use super::http::{self, MonitoringPage, MonitoringRequest};
 use crate::daemon::accounting::Accounting;
 use crate::daemon::alarms::findings::{HealthView, leader_name};
+use crate::daemon::clock;
 use crate::daemon::journal::JournalBackpressure;
 use crate::daemon::query::rows;
-use crate::daemon::{DaemonSettings, clock};
+use crate::daemon::settings::DaemonSettings;
 use dc_model::JobEndState;
 use dc_model::cluster::query::members::HeadHostStatus;
 use dc_model::cluster::{JobState, NodeState};

@@ -6,7 +6,5 @@ pub(super) mod mail;
 pub(super) mod metrics;
 pub(super) mod node_merges;
 pub(super) mod notify;
-pub(super) mod sent_signals;
-pub(super) mod site_command;
 pub(super) mod statistics;
 pub(super) mod time_limit_warnings;

@@ -2,8 +2,9 @@
 //!
 //! Nothing here is durable. After a restart the core asks for each merge again, and its key finds the job that merges.
 
-use super::notify::{self, NotifyJob};
-use crate::daemon::query::job_cache::JobCache;
+use super::notify;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::journal::aux_state::notifications::NotifyJob;
 use dc_model::cluster::{PolicyRequest, ResourceRequest};
 use dc_model::job::{JobRecord, JobSubtasks, RunInputs};
 use dc_model::notify::MERGE_DECLINED_STATUS;

@@ -2,10 +2,10 @@
 //! whether or not a client is attached.
 
 use super::mail::mail_events;
-use super::sent_signals::{SentSignal, SentSignals};
 use crate::daemon::clock;
-use crate::daemon::nodes::pending_signals::UserSignal;
-use crate::daemon::query::job_cache::JobCache;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::journal::aux_state::pending_signals::UserSignal;
+use crate::daemon::journal::aux_state::sent_signals::{SentSignal, SentSignals};
 use dc_job::job::Job;
 use dc_model::cluster::MailEvents;
 use dc_model::job::TimeLimitWarning;

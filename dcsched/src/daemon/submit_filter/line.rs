@@ -1,10 +1,10 @@
 //! The requests that wait for the submit filter, and the threads that run it. A user's requests run one at a time and in
 //! order, so that a flood delays only its sender.
 
-use super::run::SubmitFilterProgram;
 use super::update::JobUpdate;
 use crate::daemon::net::connections::WaitingClient;
-use crate::daemon::requests::submission::RawSubmission;
+use crate::daemon::settings::SubmitFilterProgram;
+use crate::daemon::submission::RawSubmission;
 use dc_sys::mailbox::Mailbox;
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -8,12 +8,11 @@ mod run;
 mod update;
 
 pub use line::FilterSubject;
-pub use run::SubmitFilterProgram;
 pub use update::{JobUpdate, UpdateAnswers, concerns_filter};
 
-use super::DaemonSettings;
-use super::net::connections::Connections;
-use super::requests::submission::RawSubmission;
+use crate::daemon::net::connections::Connections;
+use crate::daemon::settings::DaemonSettings;
+use crate::daemon::submission::RawSubmission;
 use dc_model::cluster::cron::CronEntry;
 use dcsched_core::cluster::Cluster;
 use line::{FilterLine, FilterOutcome, FilterRequest};

@@ -3,22 +3,15 @@
 
 use super::answer::FilterAnswer;
 use super::input::{describe_action, describe_job};
-use crate::daemon::requests::submission::RawSubmission;
-use crate::daemon::services::site_command::SiteCommand;
+use crate::daemon::settings::SubmitFilterProgram;
+use crate::daemon::site_command::SiteCommand;
+use crate::daemon::submission::RawSubmission;
 use crate::daemon::text::sanitize_line;
 use dc_model::cluster::{Change, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobRecord;
 use dcsched_core::cluster::JobId;
 use serde_json::Value;
-use std::path::PathBuf;
-use std::time::Duration;
 use tracing::warn;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SubmitFilterProgram {
-    pub path: PathBuf,
-    pub timeout: Duration,
-}
 
 /// A job as it was when its update arrived.
 #[derive(Debug)]

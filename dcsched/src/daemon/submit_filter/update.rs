@@ -2,9 +2,9 @@
 
 use super::answer::FilterAnswer;
 use super::run::JobBeforeUpdate;
+use crate::daemon::jobs::job_cache::JobCache;
 use crate::daemon::net::authorization::Permission;
-use crate::daemon::query::job_cache::JobCache;
-use crate::daemon::requests::caller::Caller;
+use crate::daemon::net::caller::Caller;
 use dc_model::cluster::Change;
 use dc_model::cluster::client::JobRef;
 use dcsched_core::cluster::{Cluster, JobId};

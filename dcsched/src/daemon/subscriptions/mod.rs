@@ -8,9 +8,9 @@ mod subscriber;
 
 pub use attach::{AttachRequest, job_failure_report};
 
-use super::journal::SchedulerJournal;
-use super::net::connections::{ConnectionId, Connections};
-use super::query::job_cache::JobCache;
+use crate::daemon::jobs::job_cache::JobCache;
+use crate::daemon::journal::SchedulerJournal;
+use crate::daemon::net::connections::{ConnectionId, Connections};
 use dc_model::cluster::ToClient;
 use dc_model::wire::FromStarter;
 use dc_model::{JobUuid, Record, Tick};

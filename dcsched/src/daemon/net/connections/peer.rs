@@ -2,8 +2,8 @@
 //! on each user's connections.
 
 use super::{ConnectionId, Connections, NodeConnectionInfo, PeerKind};
-use crate::daemon::DaemonSettings;
 use crate::daemon::net::authorization::Principal;
+use crate::daemon::settings::DaemonSettings;
 use dc_model::format::plural;
 use dc_net::{PeerIdentity, PeerRole, TrustedPeer, TrustedPeers, UnixSeconds};
 use dcsched_core::cluster::{JobId, NodeId};

@@ -1,8 +1,8 @@
 //! The sender of a request, the check of its rights, and what a handler gives back.
 
-use crate::daemon::DaemonError;
-use crate::daemon::net::authorization::{Permission, Principal, is_authorized};
-use crate::daemon::net::connections::{ConnectionId, WaitingClient};
+use super::authorization::{Permission, Principal, is_authorized};
+use super::connections::{ConnectionId, WaitingClient};
+use crate::daemon::error::DaemonError;
 use dc_model::JobId;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::client::JobRef;

@@ -1,7 +1,7 @@
 //! Validates large submissions and builds their core state in a background thread, since that is slow with a million
 //! subtasks. Only the submitting client waits. Submissions are handled one at a time, to bound memory.
 
-use super::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
+use super::{RawSubmission, SubmissionLimits, ValidatedSubmission, validate_submission};
 use crate::daemon::net::connections::WaitingClient;
 use dc_sys::mailbox::Mailbox;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -37,8 +37,7 @@ impl BackgroundValidator {
             for ValidationTask { client, limits, sent, is_resubmission } in works {
                 let record = dc_spool::job::decode(&sent.record);
                 // The limit on subtasks is checked again when the result comes back.
-                let checked =
-                    submission::validate_submission(limits, sent, record, |_| is_resubmission).map(Box::new);
+                let checked = validate_submission(limits, sent, record, |_| is_resubmission).map(Box::new);
                 post.push(ValidationResult { client, checked });
             }
         })?;

@@ -1,30 +1,30 @@
-//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications, alarms, users' groups and accounts. Its auxiliary records
-//! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
+//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications, signals, alarms,
+//! users' groups and accounts. Its auxiliary records are interleaved with the decisions in the journal, and its bytes
+//! follow the core's in a snapshot.
+
+pub mod alarms;
+pub mod definitions;
+pub mod groups;
+pub mod notifications;
+pub mod pending_signals;
+pub mod sent_signals;
 
 use crate::cron::tables::{self, CronTables};
-use crate::daemon::accounting::{UnwrittenJobs, request_for_history};
-use crate::daemon::alarms::records as alarms;
-use crate::daemon::alarms::records::DurableAlarmState;
-use crate::daemon::definitions::records::{DEFINITIONS_RECORD_TYPE, DefinitionTable};
-use crate::daemon::groups::records::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
-use crate::daemon::nodes::pending_signals::{
-    DELIVERED_SIGNALS_RECORD_TYPE, PENDING_SIGNAL_RECORD_TYPE, PendingSignals,
-};
-use crate::daemon::services::notify;
-use crate::daemon::services::notify::PendingNotifications;
-use crate::daemon::services::sent_signals::{SENT_SIGNAL_RECORD_TYPE, SentSignals};
+use alarms::DurableAlarmState;
 use dc_model::SegmentedBuffer;
-use dc_model::cluster::ClusterRecord;
-
-use dc_model::cluster::RunId;
+use dc_model::cluster::{ClusterRecord, ResourceRequest, RunId};
 use dc_model::codec::{ByteLayout, ByteReader, DecodeError};
 use dc_model::stored::StoredFormat;
-use dcsched_accounting::history::table::HistoryBatch;
 use dcsched_accounting::history::{JOB_RECORD_BYTES_MAX, JobHistories, SubmittedJob};
 use dcsched_accounting::ledger::UsageLedger;
 use dcsched_accounting::record;
 use dcsched_accounting::record::{AccountingRecord, HistoryRecord};
 use dcsched_core::cluster::Cluster;
+use definitions::{DEFINITIONS_RECORD_TYPE, DefinitionTable};
+use groups::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
+use notifications::PendingNotifications;
+use pending_signals::{DELIVERED_SIGNALS_RECORD_TYPE, PENDING_SIGNAL_RECORD_TYPE, PendingSignals};
+use sent_signals::{SENT_SIGNAL_RECORD_TYPE, SentSignals};
 
 /// Trailer of a snapshot that includes auxiliary state. A byte with the version follows, which is the lowest that has
 /// all parts in use. docs/design/accounting.md lists the parts of each version.
@@ -35,7 +35,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
     match kind {
         tables::CRONTAB_INSTALLED_RECORD_TYPE => Some("cron-table"),
         tables::CRON_RAN_RECORD_TYPE => Some("cron-run"),
-        notify::NOTIFICATION_RECORD_TYPE => Some("notification"),
+        notifications::NOTIFICATION_RECORD_TYPE => Some("notification"),
         USER_GROUPS_RECORD_TYPE => Some("user-groups"),
         DEFINITIONS_RECORD_TYPE => Some("definitions"),
         SENT_SIGNAL_RECORD_TYPE => Some("sent-signal"),
@@ -48,6 +48,14 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => Some("books"),
         _ => None,
     }
+}
+
+/// Encodes a request without the parts that only a run needs. The state that a job resumes from stays if it is small,
+/// since its decisions build on it.
+pub fn request_for_history(request: &ResourceRequest) -> Vec<u8> {
+    let is_small = request.resume_state.len() <= JOB_RECORD_BYTES_MAX;
+    let resume_state = if is_small { request.resume_state.clone() } else { Vec::new() };
+    ResourceRequest { inputs: Vec::new(), resume_state, ..request.clone() }.to_bytes()
 }
 
 #[derive(Default, Debug)]
@@ -75,7 +83,7 @@ impl AuxiliaryJournalState {
             PENDING_SIGNAL_RECORD_TYPE | DELIVERED_SIGNALS_RECORD_TYPE => {
                 self.pending_signals.on_aux_record(kind, payload)
             }
-            notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
+            notifications::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
             alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => {
                 self.alarms.on_aux_record(kind, payload)
             }
@@ -115,14 +123,6 @@ impl AuxiliaryJournalState {
             SubmittedJob { request: request_for_history(request), job_record }
         };
         self.histories.on_decision(*job, record, dc_spool::journal::to_payload, submitted);
-    }
-
-    /// The oldest `count` entries that the database may lack, with their histories.
-    pub(crate) fn unwritten_jobs(&self, count: usize, table_bytes_max: u64) -> UnwrittenJobs {
-        let entries: Vec<_> = self.ledger.unwritten_entries().iter().take(count).cloned().collect();
-        let keys = entries.iter().filter(|entry| entry.run == 0).map(|entry| RunId::of_entry(entry));
-        let histories = keys.filter_map(|of| Some((of, self.histories.unwritten(of)?))).collect();
-        UnwrittenJobs { entries, histories: HistoryBatch { histories, table_bytes_max } }
     }
 
     /// Appends the auxiliary state to the core's encoded state.
@@ -216,14 +216,14 @@ impl AuxiliaryJournalState {
 
 #[cfg(test)]
 mod tests {
+    use super::pending_signals::{NumberedSignal, PendingSignal, UserSignal};
+    use super::sent_signals::SentSignal;
     use super::*;
-    use crate::daemon::nodes::pending_signals::{NumberedSignal, PendingSignal, UserSignal};
-    use crate::daemon::services::sent_signals::SentSignal;
     use dc_model::JobId;
     use dc_model::Record;
+    use dc_model::cluster::cron;
     use dc_model::cluster::definitions::{Definition, DefinitionChange, QosDefinition};
     use dc_model::cluster::query::accounting::AccountingEntry;
-    use dc_model::cluster::{ResourceRequest, cron};
 
     #[test]
     fn aux_state_round_trips_through_snapshot() {
@@ -242,8 +242,8 @@ mod tests {
                 0,
                 &tables::CronRunHistory { until_s: 2000, job: JobId(3), note: "why".into() },
             ),
-            notify::encode_notification_record(
-                notify::NotificationId::new(JobId(7), 0),
+            notifications::encode_notification_record(
+                notifications::NotificationId::new(JobId(7), 0),
                 5,
                 &ResourceRequest::default(),
                 b"record",
@@ -277,7 +277,7 @@ mod tests {
         let bytes = aux_state.append_to_snapshot(b"core".to_vec().into()).to_vec();
         let (core, again) = AuxiliaryJournalState::split_snapshot(&bytes).unwrap();
         assert_eq!((core, format!("{again:?}")), (&b"core"[..], format!("{aux_state:?}")));
-        let released = include_bytes!("../../../tests/formats/old/cluster.state");
+        let released = include_bytes!("../../../../tests/formats/old/cluster.state");
         assert_eq!(AuxiliaryJournalState::split_snapshot(released).unwrap().0, released);
     }
 }

@@ -1,6 +1,6 @@
 //! Why a job has failed, in one line: its node's message, or how its first failed subtask ended.
 
-use crate::daemon::nodes::node_name;
+use crate::daemon::node_names::node_name;
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::query::privacy::Reason;
 use dc_model::{LaunchStage, NodeId, Outcome, SubtaskId, exit};

@@ -1,15 +1,13 @@
 //! Requests that list and change the accounts, users and QOS of commands. The journal keeps them, so that standbys and
 //! backups have them too.
 
-pub mod records;
-
+use crate::daemon::journal::aux_state::definitions::DefinitionTable;
 use crate::site_policy::merge::{MergedDefinitions, keys_of_file};
 use dc_config::policy::PolicySettings;
 use dc_model::cluster::definitions::{
     ACCOUNTS_MAX, Definition, DefinitionChange, DefinitionKey, QOS_MAX, SiteDefinitions, USERS_MAX,
 };
 use dc_model::cluster::{LimitResource, LimitScope};
-use records::DefinitionTable;
 
 /// The largest priority and number of shares. Sums of these must not overflow.
 const NUMBER_MAX: u64 = u32::MAX as u64;

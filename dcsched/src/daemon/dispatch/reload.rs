@@ -1,13 +1,16 @@
 //! Applies a configuration, definitions and a peers file that have changed. Settings that may change at run time take
 //! effect; the others are reported.
 
-use super::definitions::records::DefinitionTable;
-use super::net::authorization::Permission;
-use super::net::connections::WaitingClient;
-use super::requests::caller::{Caller, HandlerError, Reply};
-use super::requests::queues;
-use super::settings_reader::{NewSettings, SettingsChange};
-use super::{Daemon, DaemonError, DaemonSettings, definitions};
+use super::Daemon;
+use crate::daemon::definitions;
+use crate::daemon::error::DaemonError;
+use crate::daemon::journal::aux_state::definitions::DefinitionTable;
+use crate::daemon::net::authorization::Permission;
+use crate::daemon::net::caller::{Caller, HandlerError, Reply};
+use crate::daemon::net::connections::WaitingClient;
+use crate::daemon::requests::queues;
+use crate::daemon::settings::DaemonSettings;
+use crate::daemon::settings_reader::{NewSettings, SettingsChange};
 use crate::site_policy::SitePolicy;
 use dc_config::{ConfigDiff, EffectiveSetting, SiteConfig};
 use dc_model::cluster::ToClient;
@@ -40,7 +43,11 @@ fn describe_changes(diff: &ConfigDiff, old: &SiteConfig, new: &SiteConfig) -> Ve
 
 impl Daemon {
     /// Has the settings read again. The `client` gets its answer once they are in force.
-    pub(super) fn start_reading_settings(&mut self, change: SettingsChange, client: Option<WaitingClient>) {
+    pub(in crate::daemon) fn start_reading_settings(
+        &mut self,
+        change: SettingsChange,
+        client: Option<WaitingClient>,
+    ) {
         let client = client.filter(|client| self.connections.park_for_worker(client.connection));
         self.settings_reader.start(
             change,
@@ -77,7 +84,7 @@ impl Daemon {
     }
 
     /// Applies what the thread has read, and answers the clients that have asked for it.
-    pub(super) fn on_settings_read(&mut self) -> Result<(), DaemonError> {
+    pub(in crate::daemon) fn on_settings_read(&mut self) -> Result<(), DaemonError> {
         for (settings, client) in self.settings_reader.take_results() {
             let report = self.apply_settings(settings);
             let Some(client) =
@@ -134,7 +141,7 @@ impl Daemon {
     }
 
     /// Applies a dc.toml, and adds its report to `lines`. Returns false, and changes nothing, if the file is invalid.
-    pub(super) fn apply_configuration(
+    pub(in crate::daemon) fn apply_configuration(
         &mut self,
         read: Result<Box<(SiteConfig, DaemonSettings)>, String>,
         lines: &mut Vec<String>,

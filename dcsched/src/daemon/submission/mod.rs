@@ -1,21 +1,22 @@
 //! Validates a submission and converts it for the core. It is decoded once, and every length is checked before anything
 //! is stored, so that an accepted job never needs a message too long for the wire.
 
-use crate::daemon::query::job_cache::DecodedJob;
-use dc_job::job::JobSpec;
+pub(super) mod background_validation;
+mod runtime_estimate;
+
+use crate::daemon::jobs::job_cache::DecodedJob;
+use crate::daemon::jobs::spec::spec_from_record;
+use crate::daemon::nodes::hello::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
 use dc_model::cluster::{MemoryRequest, ResourceRequest};
 use dc_model::job::{JobRecord, RunInputs};
 use dc_model::node::gres::GPU_KIND;
-use dc_model::node::tmpdir;
 use dc_model::syntax::size;
-use dc_model::wire::{StarterHello, StarterPlacement};
-use dc_model::{JobUuid, Subtask, Topology};
+use dc_model::{JobUuid, Subtask};
 use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
 use dcsched_core::cluster::{
     ArrayTaskNeed, Cluster, DecodedSubmission, JobSubmission, ShapeRules, is_large_job,
 };
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
+use runtime_estimate::runtime_estimate_key;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -154,30 +155,6 @@ pub struct SubmissionLimits {
     pub task_time_s: Option<u32>,
 }
 
-/// Returns a topology without cores, for a job's spec. A job on a cluster learns its cores later, one node share at a
-/// time.
-fn empty_topology() -> Topology {
-    Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() }
-}
-
-/// Builds the core's job spec. Returns `None` if the state to resume from does not belong to the job.
-#[must_use]
-pub fn spec_from_record(wants: &ResourceRequest, record: &JobRecord) -> Option<JobSpec> {
-    JobSpec::from_record(record, empty_topology()).resuming_from(&wants.resume_state).ok()
-}
-
-/// Builds the core's job spec from an encoded job record. Returns `None` if the bytes are not a job record.
-#[must_use]
-pub fn spec_from_bytes(wants: &ResourceRequest, bytes: &[u8]) -> Option<JobSpec> {
-    let mut record = dc_spool::job::decode_resource_needs(bytes).ok()?;
-    // The options of restart files tell which nodes are too old for the job. They are stored in its environment.
-    if record.options.failure.has_restart_files {
-        let whole = dc_spool::job::decode(bytes).ok()?;
-        record.options.node.restart_files = whole.options.node.restart_files;
-    }
-    spec_from_record(wants, &record)
-}
-
 /// Checks the number of subtasks against the limit; an error is one line.
 pub fn check_subtask_count(subtasks: u64, limits: SubmissionLimits) -> Result<(), String> {
     if let Some(max) = limits.user_subtasks_max.filter(|max| subtasks > *max) {
@@ -270,7 +247,7 @@ pub fn validate_submission(
     }
     let spec = spec_from_record(&resource_request, &record)
         .ok_or("the job's saved state is invalid, so it cannot be resumed")?;
-    resource_request.scheduling.kernel = super::queues::runtime_estimate_key(uid, &resource_request, &record);
+    resource_request.scheduling.kernel = runtime_estimate_key(uid, &resource_request, &record);
     let uuid = record.uuid;
     let decoded = DecodedSubmission::from_spec(spec);
     let submission = JobSubmission { uuid, key, uid, resource_request, record: Arc::from(bytes), decoded };
@@ -318,95 +295,5 @@ fn check_job_record_lengths(record: &JobRecord) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a job is limited by the `--mem` of a batch script: its own, or that of the script whose step it is.
-#[derive(Clone, Copy, Debug)]
-pub enum ScriptMemoryLimit {
-    None,
-    /// The job is a script or an array.
-    Own,
-    /// The job is one of dcrun without `--mem`. Its ranks on a node have their queue's maximum together, unless that is 0.
-    OfQueue {
-        joint_bytes: u64,
-    },
-    /// The job is a step of a script with this memory, and has a limit of its own unless that is 0.
-    OfParent(dc_model::wire::ScriptMemory, u64),
-}
-
-/// What the scheduler adds to a job's description for its starter.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct HelloSettings<'a> {
-    /// The base of a script's TMPDIR, unless its user has named one.
-    pub tmp_dir: Option<&'a Path>,
-    pub grace_max_ms: u64,
-    pub silence_look_ms: u32,
-}
-
-/// Tells a script's starter to leave TMPDIR alone, if the user has set it and not the script that has submitted this one.
-fn keep_own_tmpdir(env: &mut Vec<Vec<u8>>) {
-    let Some(given) = tmpdir::env_value(env, "TMPDIR").filter(|given| !given.is_empty()) else { return };
-    let of_outer_script = tmpdir::env_value(env, tmpdir::TMPDIR_VARIABLES[0]);
-    let is_inherited = matches!(of_outer_script, Some(directory) if given.starts_with(directory));
-    if !is_inherited && tmpdir::env_value(env, tmpdir::KEEP_TMPDIR_VARIABLE).is_none() {
-        env.push(format!("{}=1", tmpdir::KEEP_TMPDIR_VARIABLE).into_bytes());
-    }
-}
-
-/// Encodes the `Hello` frame that a job's starter receives first. Its spool path is empty where each node has a
-/// directory of its own. `fresh` means the job's first starter on this node; `place` is the starter's place in the job.
-#[must_use]
-pub fn encode_starter_hello(
-    record: &JobRecord,
-    inputs: &RunInputs,
-    fresh: bool,
-    place: Option<StarterPlacement>,
-    memory: ScriptMemoryLimit,
-    settings: HelloSettings<'_>,
-) -> Vec<u8> {
-    let HelloSettings { tmp_dir, grace_max_ms, silence_look_ms } = settings;
-    let mut hello =
-        StarterHello::from_record(record, Path::new(OsStr::from_bytes(&inputs.shared_directory)), inputs);
-    hello.streams.is_first_open = fresh;
-    hello.placement = place;
-    if hello.grace_ms > grace_max_ms {
-        // Processes that a rank leaves behind are within the job's time limit, so they keep the whole time.
-        hello.host.linger_ms = std::mem::replace(&mut hello.grace_ms, grace_max_ms);
-    }
-    if matches!(memory, ScriptMemoryLimit::Own) {
-        // A script may have no time limit, and often leaves a monitor loop.
-        hello.host.linger_ms = hello.host.linger_ms.min(dc_model::job::JobOptions::default().grace_ms);
-    }
-    if matches!(memory, ScriptMemoryLimit::Own) {
-        keep_own_tmpdir(&mut hello.env);
-    }
-    if !matches!(memory, ScriptMemoryLimit::OfParent(..)) {
-        tmpdir::strip_script_tmpdir(&mut hello.env);
-    }
-    match memory {
-        ScriptMemoryLimit::None => {}
-        ScriptMemoryLimit::OfQueue { joint_bytes } => hello.host.step_bytes = joint_bytes,
-        ScriptMemoryLimit::Own => hello.host.is_script = true,
-        ScriptMemoryLimit::OfParent(shared, own) => {
-            hello.host.outer_job = Some(shared.script);
-            hello.host.step_bytes =
-                [shared.bytes, own].into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0);
-            hello.host.script_memory = if shared.bytes > 0 { Some(shared) } else { None };
-        }
-    }
-    if hello.host.is_script && tmpdir::env_value(&hello.env, "TMPDIR").is_none() {
-        hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));
-    }
-    hello.limits = record.limits.clone();
-    hello.host.reports_usage = true;
-    hello.host.silence_look_ms = silence_look_ms;
-    hello.host.throttled_tasks = match &record.options.array {
-        Some(array) if array.count() > hello.ranks => array.count(),
-        _ => 0,
-    };
-    let mut frame = Vec::new();
-    dc_model::wire::ToStarter::Hello(Box::new(hello)).encode(&mut frame);
-    frame
-}
-
 #[cfg(test)]
-#[path = "submission_tests.rs"]
 mod tests;
