@@ -1,10 +1,11 @@
 //! The starter's per-job state, and its budget of file descriptors.
 
-use crate::checkpoint::lookups::HelperMailbox;
-use crate::checkpoint::pruner::{CheckpointPruner, GangCheckpointSets};
 use crate::checkpoint::safe_sets::SafeSetAgreement;
+use crate::checkpoint_files::pruner::{CheckpointPruner, GangCheckpointSets};
 use crate::container::JobContainer;
+use crate::helper_events::HelperMailbox;
 use crate::launch::env::RankEnvironment;
+use crate::launch::memory_binding::MemoryBinding;
 use crate::launch::python_path;
 use crate::stdio::files::{StreamFiles, uses_only_dcrun_pipes};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
@@ -61,7 +62,7 @@ pub struct StarterJob {
     pub syncing_results_max: usize,
     /// Whether the system lets ranks prefer memory from a NUMA node, as far as is known.
     pub prefers_memory: bool,
-    pub memory_binding: Option<crate::resources::memory_binding::MemoryBinding>,
+    pub memory_binding: Option<MemoryBinding>,
     /// The progress that ranks report.
     pub progress_slots: Option<ProgressSlots>,
     pub results: Option<ResultStore>,
@@ -129,7 +130,7 @@ impl StarterJob {
             missing.extend(env.preload_mpi_time_library().err());
         }
         let rank_nofile_limits = raise_nofile_limit(hello.rank_slots(), &hello.streams, false);
-        let (program, argv) = super::items::rank_command(hello)?;
+        let (program, argv) = crate::items::rank_command(hello)?;
         Ok(Self {
             hello: hello.clone(),
             uuid: hello.job,
@@ -149,7 +150,7 @@ impl StarterJob {
             syncing_results_max: syncing_results_max(hello.ranks, &hello.streams),
             files: StreamFiles::new(hello, host),
             prefers_memory: true,
-            memory_binding: crate::resources::memory_binding::MemoryBinding::of_step(hello),
+            memory_binding: MemoryBinding::of_step(hello),
             progress_slots: slots.ok(),
             results: try_open_results(&spool, hello.job, missing),
             gang_subtasks: Vec::new(),
@@ -261,7 +262,7 @@ impl StarterJob {
     /// node count, if dc launches it in a cluster.
     pub fn set_gang(&mut self, subtasks: &[SubtaskId], nodes: Option<u32>) {
         // Only a job's directory on a node has the starter's socket.
-        let is_on_node = nodes.is_some() && self.spool.join(super::client::SOCKET_FILE).exists();
+        let is_on_node = nodes.is_some() && self.spool.join(crate::client::SOCKET_FILE).exists();
         let has_other_nodes = nodes > Some(1);
         self.needs_agreement = is_on_node || has_other_nodes;
         self.awaits_copies = is_on_node && has_other_nodes;

@@ -4,8 +4,7 @@
 //! output, and never a decision. Progress (5) is a memfd, which ranks open as `/proc/<starter>/fd/5`: nothing of it is
 //! left behind, whichever process dies.
 
-use super::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD, STARTER_ROLE_ARG};
-use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
+use crate::control::inherited_fds::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD};
 use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, peek_exited_child, reap_blocking, signal_process,
 };
@@ -21,12 +20,13 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use thiserror::Error;
 
 pub const STARTER_NAME: &str = "dc-starter";
 /// The environment variable with the path of the starter program.
 pub const STARTER_VARIABLE: &str = "DC_STARTER";
+/// The first argument that makes dcrun act as the starter's program; dc-starter ignores it.
+pub const STARTER_ROLE_ARG: &str = "--starter";
 
 /// Why the starter cannot be started.
 #[derive(Debug, Error)]
@@ -104,7 +104,7 @@ impl StarterProcess {
 }
 
 /// Duplicates a descriptor to a number above those that a starter is given.
-fn move_above_reserved_fds(fd: OwnedFd) -> Result<OwnedFd, StarterSpawnError> {
+pub(crate) fn move_above_reserved_fds(fd: OwnedFd) -> Result<OwnedFd, StarterSpawnError> {
     let mut below = Vec::new();
     let mut fd = fd;
     while fd.as_raw_fd() <= PROGRESS_FD {
@@ -133,7 +133,7 @@ fn posix_spawn_starter(exe: &Path, sources: &[(OwnedFd, i32)], job: JobUuid) -> 
 }
 
 /// Spawn attributes: a new session, an empty signal mask, no ignored signals.
-fn spawn_attributes() -> nix::Result<PosixSpawnAttr> {
+pub(crate) fn spawn_attributes() -> nix::Result<PosixSpawnAttr> {
     let mut spawn_attributes = PosixSpawnAttr::init()?;
     let session = PosixSpawnFlags::from_bits_retain(i32::from(libc::POSIX_SPAWN_SETSID));
     spawn_attributes.set_flags(
@@ -145,48 +145,13 @@ fn spawn_attributes() -> nix::Result<PosixSpawnAttr> {
     Ok(spawn_attributes)
 }
 
-fn c_string(text: &OsStr) -> nix::Result<CString> {
+pub(crate) fn c_string(text: &OsStr) -> nix::Result<CString> {
     CString::new(text.as_bytes()).map_err(|_| nix::errno::Errno::EINVAL)
-}
-
-/// Starts a starter that serves a directory (see [`crate::starter::client::start`]). Its output before it serves goes
-/// to the given descriptor.
-pub(crate) fn spawn_serving_starter(
-    exe: &Path,
-    job: JobUuid,
-    dir: &Path,
-    (first_lease, binds): (Duration, bool),
-    output: &OwnedFd,
-) -> nix::Result<Pid> {
-    let mut actions = PosixSpawnFileActions::init()?;
-    let read_only = nix::fcntl::OFlag::O_RDONLY;
-    actions.add_open(libc::STDIN_FILENO, c"/dev/null", read_only, nix::sys::stat::Mode::empty())?;
-    // Needs a different number: dup2 onto the same descriptor would leave it close-on-exec.
-    let output = move_above_reserved_fds(output.try_clone().map_err(errno_from_io_error)?)
-        .map_err(|_| nix::errno::Errno::EMFILE)?;
-    actions.add_dup2(output.as_raw_fd(), libc::STDOUT_FILENO)?;
-    actions.add_dup2(output.as_raw_fd(), libc::STDERR_FILENO)?;
-    let first_lease_ms = first_lease.as_millis().to_string();
-    let mut args = vec![
-        c_string(exe.as_os_str())?,
-        c_string(SERVE_ROLE_ARG.as_ref())?,
-        c_string(dir.as_os_str())?,
-        c_string(FIRST_LEASE_OPTION.as_ref())?,
-        c_string(first_lease_ms.as_ref())?,
-    ];
-    if !binds {
-        args.push(c_string(RECORD_BINDINGS_OPTION.as_ref())?);
-    }
-    posix_spawn(exe, &actions, &spawn_attributes()?, &args, &tagged_environment(job, Some(dir)))
-}
-
-fn errno_from_io_error(error: io::Error) -> nix::errno::Errno {
-    nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO))
 }
 
 /// This process's environment with the job's tag, which replaces the tag of an outer job. With `dir` it also
 /// names the job's directory, for hosts where a job may have several.
-fn tagged_environment(job: JobUuid, dir: Option<&Path>) -> Vec<CString> {
+pub(crate) fn tagged_environment(job: JobUuid, dir: Option<&Path>) -> Vec<CString> {
     let entry = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()).ok()
     };

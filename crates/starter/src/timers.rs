@@ -1,8 +1,8 @@
 //! A heap of timers. A timer whose object is gone is ignored when it fires.
 
-use super::gang::GangDeadline;
-use crate::attempt::table::AttemptKey;
-use crate::stdio::pipes::StreamKey;
+use crate::table::waits::PendingCheckpointRequest;
+use crate::table::{AttemptKey, StreamKey, Writer};
+use dc_model::wire::MpiFenceId;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ pub enum StarterTimer {
     /// Look for processes that have outlived their SIGKILL.
     CheckKilled,
     /// Check whether ended attempts have written files.
-    Footprint(crate::footprint::Writer),
+    Footprint(Writer),
     /// A deadline of a gang, given by its serial.
     Gang(u64, GangDeadline),
     /// Close a stream whose rank has ended.
@@ -41,9 +41,29 @@ pub enum StarterTimer {
     /// Close the streams of an ended rank that threads are draining.
     ThreadDrainTimeout(AttemptKey),
     /// Check whether an attempt has written the requested checkpoint.
-    CheckCheckpoint(crate::checkpoint::requests::PendingCheckpointRequest),
+    CheckCheckpoint(PendingCheckpointRequest),
     /// Save a script's end report with this sequence number to disk, unless it is acknowledged by now.
     SaveEnds(u64),
+}
+
+/// The purpose of a gang's timer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum GangDeadline {
+    Assembled,
+    /// Ranks must end after their launcher has.
+    RanksExit,
+    /// The launcher must exit after its ranks.
+    LauncherExit,
+    /// The other nodes of this exchange must answer.
+    FenceRetry(MpiFenceId),
+    /// Ranks that wait in the barrier of MPI_Finalize are released.
+    FinalizeBarrier,
+    /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
+    Aborted,
+    /// The spawn request with this number retries finding free cores.
+    Spawn(u32),
+    /// The ranks' work is reported.
+    WorkReport,
 }
 
 #[derive(Default, Debug)]

@@ -1,10 +1,11 @@
 //! Decides which launches are accepted: each attempt once; a newer attempt replaces an older one of the same
 //! subtask; none while too many reports are unacknowledged; none without a lease; none whose Stop came first.
 
-use super::table::{AttemptEndReport, AttemptKey, AttemptTable, end_message};
-use crate::control::connection::{ClientRefused, attempt_summary};
+use crate::control::connection::ClientRefused;
 use crate::control::socket::ControlSocket;
-use dc_model::wire::{AttemptLaunch, GangLaunch, StarterAttemptPhase};
+use crate::job::StarterJob;
+use crate::table::{AttemptEndReport, AttemptEntry, AttemptKey, AttemptTable, attempt_summary, end_message};
+use dc_model::wire::{AttemptLaunch, GangLaunch, StarterAttemptPhase, StarterState};
 use dc_model::{Attempt, SubtaskId};
 use nix::libc::SIGKILL;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -230,4 +231,29 @@ fn launches_of(gang: &GangLaunch) -> impl Iterator<Item = &AttemptLaunch> {
 fn report_unlaunched(launch: &AttemptLaunch, signal: u8, control: &mut ControlSocket) {
     let message = end_message(launch, &AttemptEndReport::stopped_by(signal));
     control.send_end_report(&message, attempt_summary(launch, StarterAttemptPhase::Ended, None));
+}
+
+/// The state that is sent to a new client. `waiting` are the launches that are accepted but not in the table yet.
+pub fn describe_starter<'a>(
+    job: Option<&StarterJob>,
+    table: &AttemptTable,
+    waiting: impl Iterator<Item = &'a AttemptLaunch>,
+    starter_incarnation: u64,
+    is_lease_expired: bool,
+) -> StarterState {
+    let mut attempts: Vec<_> = table.values().map(AttemptEntry::summary).collect();
+    for launch in waiting {
+        attempts.push(attempt_summary(launch, StarterAttemptPhase::Waiting, None));
+    }
+    StarterState {
+        starter_incarnation,
+        pid: std::process::id(),
+        job: job.map(|job| job.uuid),
+        is_lease_expired,
+        attempts,
+        acked_seq: 0,
+        next_seq: 1,
+        is_script: matches!(job, Some(job) if job.is_script()),
+        is_step: matches!(job, Some(job) if job.hello.options.mpi.is_step()),
+    }
 }

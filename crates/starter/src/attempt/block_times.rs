@@ -1,6 +1,6 @@
 //! Writes down the times of a detached job's blocks, for the next dcrun to learn from.
 
-use super::table::AttemptEntry;
+use crate::table::AttemptEntry;
 use dc_model::wire::{OutputSink, StarterHello};
 use dc_spool::cost::{BlockTime, CostDir};
 use std::ffi::OsStr;

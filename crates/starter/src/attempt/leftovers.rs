@@ -5,14 +5,15 @@
 use super::orphans::{OrphanContext, OrphanTracker};
 use super::pipe_readers::find_pipe_readers;
 use super::processes::ProcessFinder;
-use super::state_machine::{AttemptEvent, AttemptState};
-use super::table::{AttemptEntry, AttemptKey, AttemptTable};
 use super::unkillable::KilledProcesses;
 use crate::control::socket::ControlSocket;
 use crate::gang::LocalGang;
 use crate::job::StarterJob;
+use crate::table::meter::AttemptMeter;
+use crate::table::state_machine::{AttemptEvent, AttemptState};
+use crate::table::waits::LeftoverActivity;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::timers::{StarterTimer, StarterTimers};
-use crate::usage::AttemptMeter;
 use dc_host::launch::ProcessLauncher;
 use dc_host::process::activity::ProcessActivity;
 use dc_host::process::syscalls::signal_process;
@@ -37,35 +38,6 @@ const PROCESSES_PER_NOTICE_MAX: usize = 5;
 const SNAPSHOT_TRIES_MAX: u32 = 8;
 /// The end of each notice that names killed processes.
 pub const KILLED_PROCESSES_NOTICE: &str = "`wait` in a script waits for what it has started";
-
-/// The activity of an attempt's leftover processes, as of the last check.
-#[derive(Clone, Debug)]
-pub struct LeftoverActivity {
-    since: Instant,
-    last_checked: Instant,
-    work: ProcessActivity,
-    was_busy: bool,
-    /// Whether the processes that may hold a pipe open were killed, so that its reader can finish.
-    are_writers_killed: bool,
-}
-
-impl LeftoverActivity {
-    /// The time since the main process ended, if the last check has found no work that the attempt would lose.
-    #[must_use]
-    pub fn age_if_not_busy(&self) -> Option<Duration> {
-        if self.last_checked > self.since && !self.was_busy { Some(self.since.elapsed()) } else { None }
-    }
-
-    pub fn shift_by_pause(&mut self, pause: Duration) {
-        self.since += pause;
-        self.last_checked += pause;
-    }
-
-    fn schedule_check(&self, key: AttemptKey, now: Instant, job: &StarterJob, timers: &mut StarterTimers) {
-        let at = (now + LEFTOVER_CHECK_INTERVAL).min(self.since + leftover_grace(job));
-        timers.set(at, StarterTimer::CheckLeftovers(key));
-    }
-}
 
 /// What follows from a check of an attempt's leftover processes.
 #[derive(Clone, Copy, Debug)]
@@ -334,8 +306,19 @@ pub fn watch(
     let Some(entry) = table.get_mut(key) else { return };
     let activity =
         LeftoverActivity { since: now, last_checked: now, work, was_busy: false, are_writers_killed: false };
-    activity.schedule_check(key, now, job, timers);
+    schedule_check(&activity, key, now, job, timers);
     entry.leftovers = Some(activity);
+}
+
+fn schedule_check(
+    left: &LeftoverActivity,
+    key: AttemptKey,
+    now: Instant,
+    job: &StarterJob,
+    timers: &mut StarterTimers,
+) {
+    let at = (now + LEFTOVER_CHECK_INTERVAL).min(left.since + leftover_grace(job));
+    timers.set(at, StarterTimer::CheckLeftovers(key));
 }
 
 fn leftover_grace(job: &StarterJob) -> Duration {
@@ -386,7 +369,7 @@ pub fn check(
         }
         return Some(LeftoverVerdict::Event(AttemptEvent::Idle));
     }
-    left.schedule_check(key, now, job, timers);
+    schedule_check(left, key, now, job, timers);
     if job.is_script() && was_saved != left.age_if_not_busy().is_some() {
         return Some(LeftoverVerdict::SaveEndReports);
     }
@@ -415,7 +398,7 @@ fn let_readers_finish(
     }
     left.are_writers_killed = true;
     left.since = now;
-    left.schedule_check(key, now, job, timers);
+    schedule_check(left, key, now, job, timers);
     report(&others, Killed::Idle, table, key, job, control);
     kill(&others);
     true

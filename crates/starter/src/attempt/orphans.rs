@@ -2,7 +2,7 @@
 //! group or session they are in. They may run until their attempt is over; then they are killed, and so are
 //! the orphans that this creates, until none is left.
 
-use super::table::{AttemptKey, AttemptTable};
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::process::children::OwnChildList;
 use dc_host::process::syscalls::{WaitTarget, peek_exited_child, signal_group, signal_process};
 use dc_host::process::tag;

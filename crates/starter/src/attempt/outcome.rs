@@ -1,11 +1,10 @@
 //! Completes the end report of an attempt whose processes have ended: its outcome, progress and result.
 
-use super::state_machine::AttemptEvent;
-use super::table::{AttemptEntry, AttemptKey};
-use crate::checkpoint::lookups::CheckpointLookups;
+use crate::checkpoint_files::lookups::CheckpointLookups;
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
-use dc_host::launch::ProcessLaunchError;
+use crate::table::state_machine::AttemptEvent;
+use crate::table::{AttemptEntry, AttemptKey};
 use dc_host::process::syscalls::ProcessTermination;
 use dc_model::node::tmpdir::env_value;
 use dc_model::wire::AttemptLaunch;
@@ -25,10 +24,6 @@ pub fn exit_outcome(end: ProcessTermination) -> Outcome {
         ProcessTermination::Exited(status) => Outcome::Exited(status),
         ProcessTermination::Signalled(signal) => Outcome::Signalled(signal),
     }
-}
-
-pub fn launch_failure(error: ProcessLaunchError) -> Outcome {
-    Outcome::NotLaunched { stage: error.stage, errno: error.errno }
 }
 
 /// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Returns the event

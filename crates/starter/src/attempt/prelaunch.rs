@@ -1,9 +1,8 @@
 //! Prelaunched processes, which are created early and held before exec. Each resumes by itself when its predecessor
 //! ends, so that the core is idle only for one wake-up. The starter notices that afterwards.
 
-use super::table::{AttemptKey, AttemptTable};
 use crate::job::StarterJob;
-use crate::stdio::pipes::StreamKey;
+use crate::table::{AttemptKey, AttemptTable, StreamKey};
 use dc_host::launch::ProcessLauncher;
 use dc_host::process::syscalls::{WaitTarget, reap, signal_process};
 use dc_model::Attempt;

@@ -2,9 +2,9 @@
 //! MPI_Comm_spawn that it hosts.
 
 use super::orphans::{OrphanContext, OrphanTracker};
-use super::table::{AttemptKey, AttemptTable};
 use crate::gang::LocalGang;
 use crate::job::StarterJob;
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::process::syscalls::signal_group;
 use dc_model::JobUuid;
 use nix::unistd::{Pid, getpgid};

@@ -2,11 +2,11 @@
 //! moment first: Slurm or a shutdown may be signalling all processes, and their ends are then no failures.
 
 use super::outcome::exit_outcome;
-use super::state_machine::AttemptState;
-use super::table::{AttemptEndReport, AttemptEntry, AttemptTable, RankProcess};
 use super::time_limit::timeout_outcome;
 use crate::inside_slurm::is_inside_slurm;
 use crate::resources::oom::{OomDetector, OomEvidence};
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptEndReport, AttemptEntry, AttemptTable, RankProcess};
 use dc_host::process::syscalls::{ProcessTermination, WaitTarget, peek_exited_child};
 use dc_model::Outcome;
 use dc_model::exit::SIGNAL_BASE;

@@ -1,13 +1,13 @@
 //! Support for batch scripts, which run unattended: dc's messages in their output, and their temporary files.
 
-use super::state_machine::AttemptState;
-use super::table::{AttemptKey, AttemptTable};
 use crate::container::SetuidWarning;
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use crate::launch::env::path_var;
 use crate::launch::tmpdir::{self, ScriptTmpDirs, StepTmpDir};
 use crate::shm_files::{ShmFileWatch, remove_shm_files};
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::launch::ProcessLaunchError;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::job::OutputOpenMode;

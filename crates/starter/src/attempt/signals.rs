@@ -1,15 +1,15 @@
-//! Signals other than an attempt's stop signal: those that dcrun received, a warning before the time limit, SIGSTOP and
-//! SIGCONT when dcrun is stopped by its terminal, and SIGKILL.
+//! Signals other than an attempt's stop signal: those that dcrun received, a warning before the time limit, and SIGSTOP
+//! and SIGCONT when dcrun is stopped by its terminal.
 
 use super::processes::ProcessFinder;
-use super::state_machine::AttemptState;
-use super::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::job::StarterJob;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::process::children::{descendants, parent_of};
-use dc_host::process::syscalls::{signal_group, signal_process};
-use dc_host::sweep::kill_descendants;
+use dc_host::process::syscalls::{PidFd, signal_group, signal_process};
 use dc_model::SubtaskId;
-use nix::libc::{SIGCONT, SIGKILL, SIGSTOP};
+use nix::libc::{SIGCONT, SIGSTOP};
+use nix::unistd::{Pid, getpid};
 
 /// A signal for running attempts. Their ends are handled as if dc had not signalled them.
 #[derive(Clone, Copy, Debug)]
@@ -92,33 +92,10 @@ impl ForwardedSignal {
     }
 }
 
-/// Sends SIGSTOP to a newly launched attempt if the job's other ranks are stopped by SIGSTOP.
-pub fn freeze_if_job_frozen(table: &AttemptTable, key: AttemptKey) {
-    if table.is_frozen()
-        && let Some(process) = table.process(key)
-        // The process group may not exist yet.
-        && signal_group(process.pid, SIGSTOP as u8).is_err()
-    {
-        let _ = signal_process(process.pid, SIGSTOP as u8);
-    }
-}
-
-pub fn kill_process_group(table: &AttemptTable, key: AttemptKey) {
-    let Some(entry) = table.get(key) else { return };
-    let Some(pid) = table.unreaped_pid(key) else { return };
-    let _ = signal_group(pid, SIGKILL as u8);
-    if entry.report.is_none() {
-        // The process may have left its group.
-        let _ = signal_process(pid, SIGKILL as u8);
-    }
-}
-
-/// Kills all ranks and their descendants. Returns whether no process of the job is left: one that is stuck in the kernel
-/// (on a disk that hangs) has its SIGKILL pending.
-pub fn kill_all_processes(table: &AttemptTable) -> bool {
-    // Process groups are killed first: they contain most processes.
-    for process in table.values().filter_map(AttemptEntry::running_process) {
-        let _ = signal_group(process.pid, SIGKILL as u8);
-    }
-    kill_descendants(&[]).is_ok()
+/// Signals a descendant. The pid may have been reused, so the process is opened first and its ancestry checked
+/// afterwards.
+pub(crate) fn signal_descendant(pid: Pid, signal: i32) -> bool {
+    let Ok(process) = PidFd::open(pid) else { return false };
+    let mut ancestors = std::iter::successors(parent_of(pid), |pid| parent_of(*pid));
+    ancestors.any(|ancestor| ancestor == getpid()) && process.signal(signal).is_ok()
 }

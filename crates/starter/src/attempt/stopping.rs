@@ -2,9 +2,10 @@
 
 use super::processes::ProcessFinder;
 use super::stop_plan::{ProcessStopAction, StopPlan};
-use super::table::{AttemptKey, AttemptTable};
 use super::time_limit::time_left;
 use crate::job::StarterJob;
+use crate::table::waits::SuspendedWrappers;
+use crate::table::{AttemptKey, AttemptTable};
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::syscalls::{signal_group, signal_process};
 use dc_host::process::{activity, tree};
@@ -17,14 +18,6 @@ use std::time::{Duration, Instant};
 const WRAPPER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a suspended wrapper process runs at a time to read its program's output.
 const WRAPPER_READ_INTERVAL: Duration = Duration::from_millis(2);
-
-/// The wrapper processes (shells, for example) of a stopping attempt that are suspended, and get the stop signal once
-/// the programs they run have ended.
-#[derive(Default, Debug)]
-pub struct SuspendedWrappers {
-    wrappers: Vec<Pid>,
-    programs: Vec<Pid>,
-}
 
 fn signal_and_continue(pid: Pid, signal: u8) {
     // The process may have ended meanwhile.

@@ -1,37 +1,15 @@
 //! Suspends one task of an array while the others run on. Its processes get SIGSTOP, and its clock stands still.
 
 use super::processes::ProcessFinder;
-use super::table::{AttemptKey, AttemptTable};
-use crate::serve::freezer::signal_descendant;
+use super::signals::signal_descendant;
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::process::{activity, children};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::unistd::Pid;
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
 
 /// The most passes over a task's processes to stop those that were forked meanwhile.
 const STOP_PASSES_MAX: usize = 64;
-
-#[derive(Default, Debug)]
-pub struct TaskSuspension {
-    /// When the task was suspended, by the ranks' clock.
-    since: Option<Instant>,
-    /// Whether the task's processes were sent SIGSTOP, and no SIGCONT since.
-    has_stopped_processes: bool,
-}
-
-impl TaskSuspension {
-    pub fn since(&self) -> Option<Instant> {
-        self.since
-    }
-
-    /// A pause of all ranks is taken off the task's clock already.
-    pub fn shift_by_pause(&mut self, length: Duration) {
-        if let Some(since) = &mut self.since {
-            *since += length;
-        }
-    }
-}
 
 /// Stops or restarts a task's clock. [`signal_processes`] must follow.
 pub fn set_suspended(table: &mut AttemptTable, key: AttemptKey, is_suspended: bool) {

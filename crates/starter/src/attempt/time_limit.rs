@@ -1,8 +1,8 @@
 //! Enforces an attempt's time limit. An attempt that exceeds it is stopped and counts as failed, however it ends.
 
-use super::state_machine::AttemptState;
-use super::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::job::StarterJob;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_model::{LaunchStage, Outcome};
 use nix::libc::SIGTERM;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// Sets the time limit timer of an attempt that has started.
 pub fn arm(table: &AttemptTable, key: AttemptKey, timers: &mut StarterTimers) {
     // The clock of a suspended task stands still.
-    let is_suspended = matches!(table.get(key), Some(entry) if entry.suspension.since().is_some());
+    let is_suspended = matches!(table.get(key), Some(entry) if entry.suspension.since.is_some());
     if !is_suspended && let Some(left) = time_left(table, key) {
         timers.set(Instant::now() + left, StarterTimer::TimeLimit(key));
     }
@@ -20,7 +20,7 @@ pub fn arm(table: &AttemptTable, key: AttemptKey, timers: &mut StarterTimers) {
 pub fn time_left(table: &AttemptTable, key: AttemptKey) -> Option<Duration> {
     let entry = table.get(key)?;
     let limit = Duration::from_secs(entry.launch.resources.time_limit_s?.into());
-    let now = entry.suspension.since().unwrap_or(table.rank_clock());
+    let now = entry.suspension.since.unwrap_or(table.rank_clock());
     let ran = now.saturating_duration_since(entry.process?.started_at);
     Some(limit.saturating_sub(ran))
 }

@@ -1,6 +1,6 @@
 //! Finds processes that do not end after SIGKILL, and reports them to dcd, which drains the node.
 
-use super::table::AttemptTable;
+use crate::table::AttemptTable;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::{children, tree};
 use dc_model::wire::FromStarter;

@@ -3,6 +3,7 @@
 //! control group. Linux does not name the holder of such a lock, so the lock's length is the holder's process ID.
 
 use super::LOCK_FILE;
+use crate::whole_file_lock::whole_file_lock;
 use dc_host::process::exiting::only_closes_files;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FcntlArg, OFlag, fcntl, openat};
@@ -31,12 +32,6 @@ pub struct StarterLockBusy;
 pub(super) fn open_dir(dir: &Path) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_RDONLY;
     nix::fcntl::open(dir, flags, Mode::empty())
-}
-
-/// An fcntl lock on a whole file.
-#[must_use]
-pub fn whole_file_lock(kind: libc::c_int) -> libc::flock {
-    libc::flock { l_type: kind as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 }
 }
 
 impl StarterLock {

@@ -22,7 +22,7 @@ pub mod dc_exec_client;
 mod find;
 mod gpus;
 mod job_dir;
-pub(crate) mod lock;
+mod lock;
 mod output;
 pub mod saved_ends;
 mod start;

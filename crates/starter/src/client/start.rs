@@ -1,14 +1,19 @@
 //! Starts a starter that outlives this process. Its program forks, and the first process exits when the
 //! second one accepts connections, or has failed and reported why.
 
-use crate::spawn::{STARTER_VARIABLE, spawn_serving_starter};
+use super::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
+use crate::spawn::{
+    STARTER_VARIABLE, c_string, move_above_reserved_fds, spawn_attributes, tagged_environment,
+};
 use dc_host::process::syscalls::{PidFd, ProcessTermination, WaitTarget, reap};
 use dc_model::JobUuid;
+use nix::libc;
+use nix::spawn::{PosixSpawnFileActions, posix_spawn};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 use thiserror::Error;
@@ -176,6 +181,40 @@ impl Drop for PendingStarter {
             let _ = dc_host::process::syscalls::reap_blocking(self.pid);
         }
     }
+}
+
+/// Starts a starter that serves a directory. Its output before it serves goes to the given descriptor.
+fn spawn_serving_starter(
+    exe: &Path,
+    job: JobUuid,
+    dir: &Path,
+    (first_lease, binds): (Duration, bool),
+    output: &OwnedFd,
+) -> nix::Result<Pid> {
+    let mut actions = PosixSpawnFileActions::init()?;
+    let read_only = nix::fcntl::OFlag::O_RDONLY;
+    actions.add_open(libc::STDIN_FILENO, c"/dev/null", read_only, nix::sys::stat::Mode::empty())?;
+    // Needs a different number: dup2 onto the same descriptor would leave it close-on-exec.
+    let output = move_above_reserved_fds(output.try_clone().map_err(errno_from_io_error)?)
+        .map_err(|_| nix::errno::Errno::EMFILE)?;
+    actions.add_dup2(output.as_raw_fd(), libc::STDOUT_FILENO)?;
+    actions.add_dup2(output.as_raw_fd(), libc::STDERR_FILENO)?;
+    let first_lease_ms = first_lease.as_millis().to_string();
+    let mut args = vec![
+        c_string(exe.as_os_str())?,
+        c_string(SERVE_ROLE_ARG.as_ref())?,
+        c_string(dir.as_os_str())?,
+        c_string(FIRST_LEASE_OPTION.as_ref())?,
+        c_string(first_lease_ms.as_ref())?,
+    ];
+    if !binds {
+        args.push(c_string(RECORD_BINDINGS_OPTION.as_ref())?);
+    }
+    posix_spawn(exe, &actions, &spawn_attributes()?, &args, &tagged_environment(job, Some(dir)))
+}
+
+fn errno_from_io_error(error: io::Error) -> nix::errno::Errno {
+    nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO))
 }
 
 #[cfg(test)]

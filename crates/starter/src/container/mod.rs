@@ -17,9 +17,9 @@ mod setuid;
 
 pub(crate) use setuid::SetuidWarning;
 
-use crate::STARTER_ROLE_ARG;
 use crate::items::SUPERVISOR_ROLE_ARG;
 use crate::launch::tmpdir::{create_shared_dir, remove_tree};
+use crate::spawn::STARTER_ROLE_ARG;
 use crate::stdio::pty::PTY_ROLE_ARG;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::children::descendants;

@@ -1,9 +1,7 @@
 //! The control connection: one at a time. The table is in docs/design/starter-states.md, and a test compares the two.
 
-use crate::attempt::table::{AttemptEntry, AttemptTable};
-use crate::job::StarterJob;
 use crate::named_enum::named_enum;
-use dc_model::wire::{AttemptLaunch, FrameBuffer, StarterAttempt, StarterAttemptPhase, StarterState};
+use dc_model::wire::FrameBuffer;
 use std::os::unix::net::UnixStream;
 
 named_enum! {
@@ -77,47 +75,5 @@ pub struct ClientRefused(pub String);
 impl ClientRefused {
     pub fn new(why: impl Into<String>) -> Self {
         Self(why.into())
-    }
-}
-
-/// The state that is sent to a new client. `waiting` are the launches that are accepted but not in the table yet.
-pub fn describe_starter<'a>(
-    job: Option<&StarterJob>,
-    table: &AttemptTable,
-    waiting: impl Iterator<Item = &'a AttemptLaunch>,
-    starter_incarnation: u64,
-    is_lease_expired: bool,
-) -> StarterState {
-    let mut attempts: Vec<_> = table.values().map(AttemptEntry::summary).collect();
-    for launch in waiting {
-        attempts.push(attempt_summary(launch, StarterAttemptPhase::Waiting, None));
-    }
-    StarterState {
-        starter_incarnation,
-        pid: std::process::id(),
-        job: job.map(|job| job.uuid),
-        is_lease_expired,
-        attempts,
-        acked_seq: 0,
-        next_seq: 1,
-        is_script: matches!(job, Some(job) if job.is_script()),
-        is_step: matches!(job, Some(job) if job.hello.options.mpi.is_step()),
-    }
-}
-
-/// Describes an attempt for the state that is sent to a new client.
-pub(crate) fn attempt_summary(
-    launch: &AttemptLaunch,
-    phase: StarterAttemptPhase,
-    from: Option<dc_model::Restart>,
-) -> StarterAttempt {
-    StarterAttempt {
-        subtask: launch.subtask,
-        attempt: launch.attempt,
-        rank: launch.rank,
-        cpus: launch.usable_cpus(),
-        devices: launch.resources.devices.clone(),
-        phase,
-        from,
     }
 }

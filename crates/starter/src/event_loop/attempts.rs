@@ -1,13 +1,13 @@
 //! Feeds events to the attempt state machine, and carries out the actions that it returns.
 
 use super::Starter;
-use crate::attempt::signals::kill_process_group;
-use crate::attempt::state_machine::{AttemptAction, AttemptEvent, AttemptState};
 use crate::attempt::stopping::set_grace_timer;
-use crate::attempt::table::{AttemptEndReport, AttemptKey};
 use crate::attempt::{leftovers, outcome, prelaunch, time_limit};
 use crate::resources::cpu_binding;
 use crate::serve::schedule_end_report_save;
+use crate::table::signals::kill_process_group;
+use crate::table::state_machine::{AttemptAction, AttemptEvent, AttemptState};
+use crate::table::{AttemptEndReport, AttemptKey};
 use crate::timers::StarterTimer;
 use crate::usage::{measure_before_signal, report_sample};
 use dc_model::Attempt;

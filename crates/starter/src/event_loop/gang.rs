@@ -1,16 +1,15 @@
 //! Connects a gang to its attempts: passes it their events, and carries out its actions.
 
 use super::Starter;
-use crate::attempt::outcome::launch_failure;
-use crate::attempt::signals::{freeze_if_job_frozen, kill_process_group};
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::{AttemptEndReport, AttemptKey};
+use crate::checkpoint::RestartCheckpoint;
 use crate::gang::{
     FenceContributions, GangAction, GangEffects, GangEnd, KernelLaunch, LocalGang, ShimLaunch,
     launcher_error, launcher_failure,
 };
-use crate::launch::env::RestartCheckpoint;
 use crate::resources::cpu_binding;
+use crate::table::signals::{freeze_if_job_frozen, kill_process_group};
+use crate::table::state_machine::{AttemptEvent, AttemptState};
+use crate::table::{AttemptEndReport, AttemptKey, launch_failure};
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
 use dc_model::Attempt;
 use dc_model::wire::{AttemptLaunch, GangLaunch};

@@ -3,17 +3,17 @@
 
 use super::{LAUNCHES_PER_ITERATION_MAX, Starter};
 use crate::attempt::admission::Admission;
+use crate::attempt::command::{RankCommand, UNKNOWN_ATTEMPT_ERROR};
+use crate::attempt::pending::has_free_fds;
 use crate::attempt::prelaunch;
-use crate::attempt::signals::freeze_if_job_frozen;
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::{AttemptKey, RankProcess};
 use crate::control::connection::ClientRefused;
-use crate::launch::command::{RankCommand, UNKNOWN_ATTEMPT_ERROR};
-use crate::launch::pending::has_free_fds;
-use crate::persistent_worker::OutputFileIds;
+use crate::rank_io::setup::{RankStdio, StdioRequest};
 use crate::resources::cpu_binding;
 use crate::serve::ServingState;
-use crate::stdio::setup::{RankStdio, StdioRequest};
+use crate::table::output_ids::OutputFileIds;
+use crate::table::signals::freeze_if_job_frozen;
+use crate::table::state_machine::{AttemptEvent, AttemptState};
+use crate::table::{AttemptKey, RankProcess};
 use dc_host::launch::{HeldLaunchState, ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::syscalls::pipe_identity;
 use dc_model::node::tmpdir::env_value;
@@ -209,7 +209,7 @@ impl Starter {
         let stdio = self.set_up_stdio(key)?;
         let job = self.job.as_ref().ok_or(UNKNOWN_ATTEMPT_ERROR)?;
         if let Some(entry) = self.table.get_mut(key) {
-            entry.outputs = OutputFileIds::from_stdio(&stdio);
+            entry.outputs = OutputFileIds::from_fds(stdio.stdout(), stdio.stderr());
             // The input of a script's step comes from the job itself, so a wait for it does not excuse a silence.
             let is_step_of_script =
                 job.hello.options.mpi.is_step() && env_value(&job.hello.env, "ENVIRONMENT") == Some(b"BATCH");

@@ -2,10 +2,10 @@
 
 use super::Starter;
 use crate::attempt::signals::ForwardedSignal;
-use crate::attempt::state_machine::AttemptState;
 use crate::control::connection::{ControlLinkArgs, ControlLinkEvent};
 use crate::serve::IncomingStarterConnection;
 use crate::serve::lease::{StarterLeaseAction, StarterLeaseEvent};
+use crate::table::state_machine::AttemptState;
 use crate::transfer;
 use dc_host::sweep::kill_descendants_once;
 use dc_model::lease::LeaseExpiryAction;

@@ -1,12 +1,12 @@
 //! Handles the control connection, and the messages from dcrun or dcd.
 
 use super::{LAUNCHES_PER_ITERATION_MAX, Starter, StarterExitReason};
+use crate::attempt::admission::describe_starter;
 use crate::attempt::signals::ForwardedSignal;
 use crate::attempt::{suspension, time_limit};
 use crate::container::JobContainer;
 use crate::control::connection::{
-    ClientRefused, ControlLinkAction, ControlLinkArgs, ControlLinkEvent, ControlLinkState, describe_starter,
-    transition,
+    ClientRefused, ControlLinkAction, ControlLinkArgs, ControlLinkEvent, ControlLinkState, transition,
 };
 use crate::job::StarterJob;
 use crate::serve::lease::StarterLeaseEvent;
@@ -217,8 +217,11 @@ impl Starter {
             self.scripts.prepare_tmpdirs(job, job_dir, &mut self.control);
         }
         job.container = JobContainer::new(hello, job_dir);
-        let mut progress_path =
-            PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), crate::PROGRESS_FD));
+        let mut progress_path = PathBuf::from(format!(
+            "/proc/{}/fd/{}",
+            std::process::id(),
+            crate::control::inherited_fds::PROGRESS_FD
+        ));
         if let Some(container) = &job.container {
             progress_path = container.progress_path();
             job.env.set_shared_path_var("DC_PROGRESS", Some(&progress_path));

@@ -1,8 +1,8 @@
 //! Stops an overdue block of a dynamic split, if its cells can be computed again without repeating anything.
 
 use super::Starter;
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::AttemptKey;
+use crate::table::AttemptKey;
+use crate::table::state_machine::AttemptState;
 use dc_model::{Attempt, SubtaskId};
 use nix::libc::SIGKILL;
 use nix::unistd::Pid;

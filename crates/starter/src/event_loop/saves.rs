@@ -1,11 +1,13 @@
 //! Asks attempts for checkpoints and restart files, and carries out the actions of the watchers of those files.
 
 use super::Starter;
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
+use crate::attempt::checkpoint_requests;
 use crate::attempt::stopping::set_grace_timer;
-use crate::attempt::table::AttemptKey;
-use crate::checkpoint::requests::PendingCheckpointRequest;
-use crate::restart_files::{WatchAction, WatcherEvent};
+use crate::helper_events::WatcherEvent;
+use crate::restart_files::WatchAction;
+use crate::table::AttemptKey;
+use crate::table::state_machine::{AttemptEvent, AttemptState};
+use crate::table::waits::PendingCheckpointRequest;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, SubtaskId};
 use std::time::{Duration, Instant};
@@ -35,7 +37,7 @@ impl Starter {
         } else if may_save && let Some(until) = until {
             let has_gang = self.gang.is_some();
             let request =
-                PendingCheckpointRequest::start(key, sharers.len() as u64, until, has_gang, job, &self.table);
+                checkpoint_requests::start(key, sharers.len() as u64, until, has_gang, job, &self.table);
             if let Some(request) = request {
                 return self.poll_checkpoint_request(request, Instant::now());
             }
@@ -48,7 +50,9 @@ impl Starter {
             return self.poll_last_checkpoint(request, now);
         }
         let Some(job) = &self.job else { return };
-        if let Some(answer) = request.poll(now, self.gang.is_some(), job, &self.table, &mut self.timers) {
+        if let Some(answer) =
+            checkpoint_requests::poll(request, now, self.gang.is_some(), job, &self.table, &mut self.timers)
+        {
             self.with_gang(|gang, effects| gang.send_work_report(effects));
             self.control.send(&answer);
         }
@@ -65,20 +69,19 @@ impl Starter {
             None => 1,
         };
         let has_gang = self.gang.is_some();
-        let request =
-            PendingCheckpointRequest::start_before_signal(key, subtasks, has_gang, job, &self.table);
+        let request = checkpoint_requests::start_before_signal(key, subtasks, has_gang, job, &self.table);
         let Some(entry) = self.table.get_mut(key) else { return false };
         let now = Instant::now();
         entry.checkpoint_requested_at = Some(now);
         entry.last_checkpoint = request;
         let Some(request) = request else { return false };
-        request.schedule_poll(now, &mut self.timers);
+        checkpoint_requests::schedule_poll(request, now, &mut self.timers);
         true
     }
 
     fn poll_last_checkpoint(&mut self, request: PendingCheckpointRequest, now: Instant) {
         let Some(job) = &self.job else { return };
-        let key = request.key();
+        let key = request.key;
         let Some(entry) = self.table.get(key) else { return };
         if entry.last_checkpoint.is_none()
             || !matches!(entry.state, AttemptState::Stopping | AttemptState::Leaving)
@@ -87,11 +90,11 @@ impl Starter {
         }
         let has_gang = self.gang.is_some();
         let is_expected =
-            |request: PendingCheckpointRequest| request.is_expected(now, has_gang, job, &self.table);
+            |request| checkpoint_requests::is_expected(request, now, has_gang, job, &self.table);
         // The death of one rank may take the others with it, whose checkpoints are of use only together.
         let mut of_all_ranks = self.table.values().filter_map(|entry| entry.last_checkpoint);
         if is_expected(request) || has_gang && of_all_ranks.any(is_expected) {
-            return request.schedule_poll(now, &mut self.timers);
+            return checkpoint_requests::schedule_poll(request, now, &mut self.timers);
         }
         drop(of_all_ranks);
         self.signal_processes_to_stop(key);

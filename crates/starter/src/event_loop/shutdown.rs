@@ -1,10 +1,10 @@
 //! Shutdown of the starter: kills every rank and all its descendants, even those that have detached.
 
 use super::{Starter, StarterExitReason};
-use crate::attempt::signals::kill_all_processes;
-use crate::attempt::table::AttemptEndReport;
-use crate::checkpoint::lookups::HelperEvent;
-use crate::checkpoint::pruner::CheckpointPruner;
+use crate::checkpoint_files::pruner::CheckpointPruner;
+use crate::helper_events::HelperEvent;
+use crate::table::AttemptEndReport;
+use crate::table::signals::kill_all_processes;
 use nix::libc::SIGKILL;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::os::fd::AsFd;

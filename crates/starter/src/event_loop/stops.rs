@@ -3,11 +3,11 @@
 use super::Starter;
 use crate::attempt::script::is_lingering_script;
 use crate::attempt::signals::ForwardedSignal;
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::AttemptKey;
 use crate::attempt::{leftovers, stopping, suspension, time_limit};
 use crate::inside_slurm::is_inside_slurm;
 use crate::restart_files::pass_on_request_of_script;
+use crate::table::AttemptKey;
+use crate::table::state_machine::{AttemptEvent, AttemptState};
 use dc_host::sweep::kill_tree;
 use dc_model::{Attempt, SubtaskId};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};

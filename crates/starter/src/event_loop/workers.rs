@@ -1,13 +1,13 @@
 //! Hands attempts to persistent workers: processes that have finished a subtask and wait in `dc_next`.
 
 use super::Starter;
+use crate::attempt::command::UNKNOWN_ATTEMPT_ERROR;
 use crate::attempt::prelaunch;
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::AttemptKey;
-use crate::launch::command::UNKNOWN_ATTEMPT_ERROR;
 use crate::persistent_worker::{
     ReadyWorkerSocket, WorkerReuse, WorkerReuseObstacle, process_reuse_obstacle, request_successor,
 };
+use crate::table::AttemptKey;
+use crate::table::state_machine::{AttemptEvent, AttemptState};
 use dc_host::launch::ProcessLaunchError;
 
 impl Starter {

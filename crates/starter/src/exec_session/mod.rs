@@ -16,11 +16,12 @@ mod x11;
 
 pub(super) use helper::main;
 
-use super::{STARTER_ROLE_ARG, transfer};
-use crate::attempt::table::AttemptTable;
 use crate::gang::LocalGang;
 use crate::job::StarterJob;
 use crate::launch::env::RankEnvironment;
+use crate::spawn::STARTER_ROLE_ARG;
+use crate::table::AttemptTable;
+use crate::transfer;
 use dc_host::cgroup::ranks::RankCgroup;
 use dc_host::launch::ProcessLauncher;
 use dc_model::wire::{AttemptLaunch, StarterHello};

@@ -6,10 +6,10 @@ mod mounts;
 mod own_writes;
 mod search;
 
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
-use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use crate::helper_events::{HelperEvent, HelperMailbox};
 use crate::job::StarterJob;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable, Writer};
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_model::Outcome;
 use dc_model::node::tmpdir::env_value;
@@ -28,20 +28,6 @@ const REAP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for deciding whether files were written: a process or a file system may hang.
 const WRITE_SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const BLOCK_BYTES: u64 = 512;
-
-/// The processes whose writes are judged together.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Writer {
-    /// This node's ranks of an MPI job.
-    Gang,
-    Subtask(AttemptKey),
-}
-
-impl Writer {
-    fn of(key: AttemptKey, job: &StarterJob) -> Self {
-        if job.gang_subtasks.is_empty() { Self::Subtask(key) } else { Self::Gang }
-    }
-}
 
 /// What is known of a writer since its launch.
 #[derive(Debug)]
@@ -88,7 +74,7 @@ impl FootprintWatch {
         worker: Option<Pid>,
         job: &StarterJob,
     ) {
-        let writer = Writer::of(key, job);
+        let writer = writer_of(key, job);
         let may_be_stopped = writer != Writer::Gang && entry.launch.block.is_some();
         if !job.hello.options.protects_files && !may_be_stopped {
             return;
@@ -125,7 +111,7 @@ impl FootprintWatch {
         table: &mut AttemptTable,
         timers: &mut StarterTimers,
     ) -> bool {
-        let writer = Writer::of(key, job);
+        let writer = writer_of(key, job);
         let Some(watch) = self.watches.get_mut(&writer) else { return false };
         let Some(entry) = table.get(key) else { return false };
         if !job.hello.options.protects_files || entry.report.is_none() || entry.footprint.is_some() {
@@ -326,4 +312,8 @@ impl WriteWatch {
         let mut entries = self.waiting.iter().filter_map(|key| table.get(*key));
         self.disk_bytes() > 0 || !entries.all(|entry| own_writes.are_absent(entry))
     }
+}
+
+fn writer_of(key: AttemptKey, job: &StarterJob) -> Writer {
+    if job.gang_subtasks.is_empty() { Writer::Subtask(key) } else { Writer::Gang }
 }

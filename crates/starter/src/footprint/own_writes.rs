@@ -1,7 +1,7 @@
 //! Linux's count of the bytes that an attempt's processes have passed to write calls. It includes every file system,
 //! and output and pipes too, so only a count of zero proves anything.
 
-use crate::attempt::table::AttemptEntry;
+use crate::table::AttemptEntry;
 use dc_host::process::activity::is_stopped;
 use dc_host::process::syscalls::signal_process;
 use dc_host::process::tree::{is_alive, writing_descriptors};

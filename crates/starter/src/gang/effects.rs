@@ -1,12 +1,12 @@
 //! What a gang may write while it handles an event, and what it asks the event loop to do afterwards.
 
 use super::fences::FenceContributions;
-use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::table::{AttemptKey, AttemptTable};
-use crate::checkpoint::lookups::PickedCheckpointSet;
+use crate::checkpoint::RestartCheckpoint;
 use crate::control::socket::ControlSocket;
+use crate::helper_events::PickedCheckpointSet;
 use crate::job::StarterJob;
-use crate::launch::env::RestartCheckpoint;
+use crate::table::state_machine::AttemptEvent;
+use crate::table::{AttemptKey, AttemptTable};
 use crate::timers::StarterTimers;
 use dc_host::launch::{LaunchedProcess, ProcessLauncher};
 use dc_host::process::syscalls::ProcessTermination;

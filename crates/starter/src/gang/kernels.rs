@@ -3,9 +3,9 @@
 use super::native::NativeRankLaunch;
 use super::work_reports::WORK_REPORT_INTERVAL_MIN;
 use super::{GangAction, GangEffects, LocalGang, launcher_error, memfd_with_content, subtask_list};
-use crate::attempt::state_machine::{AttemptEvent, AttemptState};
-use crate::attempt::table::{AttemptKey, AttemptTable, RankProcess};
-use crate::stdio::setup::RankStdio;
+use crate::rank_io::setup::RankStdio;
+use crate::table::state_machine::{AttemptEvent, AttemptState};
+use crate::table::{AttemptKey, AttemptTable, RankProcess};
 use dc_host::launch::ProcessLaunchError;
 use dc_model::Outcome;
 use nix::errno::Errno;

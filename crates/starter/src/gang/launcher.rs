@@ -3,12 +3,13 @@
 
 use super::listener::GangListener;
 use super::ranks::{GangRanks, GangStage};
-use super::{GangDeadline, GangEffects, LocalGang, launcher_command, launcher_failure, own_executable_path};
-use crate::STARTER_ROLE_ARG;
-use crate::attempt::outcome::launch_failure;
+use super::{GangEffects, LocalGang, launcher_command, launcher_failure, own_executable_path};
 use crate::control::socket::ControlSocket;
 use crate::job::nul_byte_error;
 use crate::shim::protocol::{GANG_VARIABLE, SHIM_ROLE_ARG};
+use crate::spawn::STARTER_ROLE_ARG;
+use crate::table::launch_failure;
+use crate::timers::GangDeadline;
 use dc_host::launch::ProcessLauncher;
 use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, reap, reap_blocking, signal_group, signal_process,

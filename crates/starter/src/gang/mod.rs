@@ -20,13 +20,13 @@ mod subtask_list;
 mod torch;
 mod work_reports;
 
-use crate::attempt::table::{AttemptKey, AttemptTable};
-use crate::checkpoint::lookups::PickedCheckpointSet;
+use crate::checkpoint::RestartCheckpoint;
 use crate::checkpoint::safe_sets::{SafeSetAgreement, SafeSetContribution};
 use crate::control::socket::ControlSocket;
+use crate::helper_events::PickedCheckpointSet;
 use crate::job::StarterJob;
-use crate::launch::env::RestartCheckpoint;
-use crate::timers::StarterTimers;
+use crate::table::{AttemptKey, AttemptTable};
+use crate::timers::{GangDeadline, StarterTimers};
 use dc_host::launch::ProcessLaunchError;
 use dc_host::process::syscalls::ProcessTermination;
 use dc_model::wire::{self, AttemptLaunch, MpiFence, MpiFenceId};
@@ -52,26 +52,6 @@ use std::time::{Duration, SystemTime};
 const LAUNCHER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra descriptors reserved for the processes of MPI_Comm_spawn, counted in ranks.
 const SPAWNED_FD_RESERVE: usize = 1024;
-
-/// The purpose of a gang's timer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum GangDeadline {
-    Assembled,
-    /// Ranks must end after their launcher has.
-    RanksExit,
-    /// The launcher must exit after its ranks.
-    LauncherExit,
-    /// The other nodes of this exchange must answer.
-    FenceRetry(MpiFenceId),
-    /// Ranks that wait in the barrier of MPI_Finalize are released.
-    FinalizeBarrier,
-    /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
-    Aborted,
-    /// The spawn request with this number retries finding free cores.
-    Spawn(u32),
-    /// The ranks' work is reported.
-    WorkReport,
-}
 
 /// What a gang still waits for before it can be dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,11 +1,10 @@
 //! What a gang knows of its ranks on this node, however they are launched.
 
 use super::listener::GangListener;
-use super::{GangAction, GangDeadline, GangEffects};
-use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
-use crate::stdio::pipes::StreamKey;
-use crate::timers::{StarterTimer, StarterTimers};
+use super::{GangAction, GangEffects};
+use crate::table::state_machine::AttemptEvent;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable, StreamKey};
+use crate::timers::{GangDeadline, StarterTimer, StarterTimers};
 use dc_model::Outcome;
 use dc_model::wire::{FromStarter, GangLaunch, MpiFenceId};
 use std::os::fd::OwnedFd;

@@ -3,10 +3,9 @@
 
 use super::ranks::GangStage;
 use super::{GangAction, GangEffects, LocalGang, launcher_error, launcher_failure, memfd_with_content};
-use crate::attempt::outcome::launch_failure;
-use crate::attempt::state_machine::AttemptEvent;
-use crate::attempt::table::AttemptTable;
 use crate::shim::protocol::{FromShim, LAUNCH_MESSAGE, REAP_MESSAGE, ShimLaunchSpec};
+use crate::table::state_machine::AttemptEvent;
+use crate::table::{AttemptTable, launch_failure};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
 use nix::errno::Errno;
 use std::ffi::CString;

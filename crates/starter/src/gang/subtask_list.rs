@@ -1,6 +1,6 @@
 //! The file that lists a rank's subtasks, if there are several: a line each, as in dc-kernel(7).
 
-use crate::launch::env::RestartCheckpoint;
+use crate::checkpoint::RestartCheckpoint;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::AttemptLaunch;
 use nix::sys::stat::{fstat, futimens};

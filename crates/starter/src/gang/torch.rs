@@ -2,7 +2,7 @@
 //! exchange before any rank starts.
 
 use super::interfaces::is_host_only;
-use crate::attempt::table::{AttemptKey, AttemptTable};
+use crate::table::{AttemptKey, AttemptTable};
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::node::gres::GresDevice;
 use dc_model::wire::StarterHello;

@@ -1,9 +1,10 @@
 //! Reports how long this node's ranks have worked outside MPI, from which `--rebalance` decides.
 
 use super::ranks::GangRankSlot;
-use super::{GangDeadline, GangEffects, LocalGang, subtask_list};
-use crate::attempt::table::{AttemptEndReport, AttemptKey, AttemptTable};
+use super::{GangEffects, LocalGang, subtask_list};
 use crate::control::socket::ControlSocket;
+use crate::table::{AttemptEndReport, AttemptKey, AttemptTable};
+use crate::timers::GangDeadline;
 use dc_model::wire::{FromStarter, RankWork};
 use dc_model::{Attempt, Outcome, exit};
 use dc_spool::progress::{ProgressSlots, WorkSample};

@@ -17,7 +17,7 @@ mod worker_slot;
 pub(super) use node_dispatcher::run_node_dispatcher;
 pub(super) use supervisor::{run_extra_supervisor, run_supervisor};
 
-use super::STARTER_ROLE_ARG;
+use crate::spawn::STARTER_ROLE_ARG;
 use dc_model::wire::StarterHello;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};

@@ -4,7 +4,7 @@ use super::{
     ADD_SUPERVISOR_COMMAND, EXTRA_SUPERVISOR_ROLE_ARG, KILL_WORKER_COMMAND, RANK_STOPPED_REPORT,
     RELEASE_RANK_COMMAND, START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG, dispatcher_address, same_user_peer,
 };
-use crate::STARTER_ROLE_ARG;
+use crate::spawn::STARTER_ROLE_ARG;
 use dc_host::process::children::descendants;
 use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, own_received_fd, reap, reap_blocking, signal_process,

@@ -4,13 +4,14 @@
 use super::gpu_env::GpuEnvironment;
 use super::position::NodePosition;
 use super::{compat_env, python_path};
+use crate::checkpoint::RestartCheckpoint;
+use dc_model::CpuSet;
 use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_model::job::SaveMethod;
 use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello};
-use dc_model::{CpuSet, Restart};
 use std::ffi::{CStr, CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Variables that are set for each subtask: values in the shared part are left out.
 const PER_SUBTASK_VARS: &[&str] = &[
@@ -52,16 +53,6 @@ pub const DIRECTORY_VAR_PREFIX: &str = "DC_WDIR=";
 
 /// An environment variable with a numeric value.
 pub(crate) type NumericVar = (&'static str, u32);
-
-/// The checkpoint from which a rank restarts, as passed in its environment.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RestartCheckpoint {
-    /// The checkpoint to restart from.
-    pub from: Restart,
-    pub path: PathBuf,
-    /// The file of the previous checkpoint.
-    pub older: Option<PathBuf>,
-}
 
 /// The job-wide inputs to the environment of the ranks on this node.
 #[derive(Debug)]

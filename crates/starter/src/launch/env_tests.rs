@@ -1,7 +1,7 @@
 //! Tests of the variables in a rank's environment.
 
 use super::*;
-use dc_model::{Attempt, GridBlock, JobUuid, Rank, SubtaskId};
+use dc_model::{Attempt, GridBlock, JobUuid, Rank, Restart, SubtaskId};
 
 fn hello(env: &[&str], openmp: OpenMpSetup) -> StarterHello {
     StarterHello {

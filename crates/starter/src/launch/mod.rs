@@ -1,16 +1,13 @@
-//! Creates a rank's process, and prepares its environment.
+//! Prepares what a rank is launched with: its environment, its TMPDIR and its memory policy.
 
-pub(super) mod command;
 pub(super) mod compat_env;
 pub(super) mod env;
 pub(super) mod gpu_env;
-pub(super) mod local_ranks;
+pub(super) mod memory_binding;
 pub(super) mod mpi_time;
-pub(super) mod pending;
 pub(super) mod position;
 pub(super) mod python_path;
 pub mod slurm_commands;
 pub(super) mod tmpdir;
-pub(super) mod unexpected_mpi;
 
 pub use env::DIRECTORY_VAR_PREFIX;

@@ -1,16 +1,14 @@
 //! Checks whether a process can take over another subtask without losing input or output.
 
 use crate::attempt::processes::ProcessFinder;
-use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::job::StarterJob;
 use crate::resources::oom::has_lost_process;
-use crate::stdio::setup::RankStdio;
+use crate::table::output_ids::OutputFileIds;
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::process::children::descendants;
 use dc_model::Outcome;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::AttemptLaunch;
-use nix::sys::stat::{FileStat, fstat, stat};
-use nix::unistd::Pid;
 use std::path::Path;
 use thiserror::Error;
 
@@ -30,50 +28,6 @@ pub enum WorkerReuseObstacle {
     Descriptors,
     #[error("one of its processes was killed for lack of memory")]
     OutOfMemory,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct OutputFileId {
-    device: u64,
-    inode: u64,
-}
-
-impl From<FileStat> for OutputFileId {
-    fn from(stat: FileStat) -> Self {
-        Self { device: stat.st_dev, inode: stat.st_ino }
-    }
-}
-
-/// The device and inode numbers of the files that an attempt was given as standard output and error.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct OutputFileIds([Option<OutputFileId>; 2]);
-
-impl OutputFileIds {
-    pub fn from_stdio(ends: &RankStdio) -> Self {
-        Self([ends.stdout(), ends.stderr()].map(|fd| fstat(fd).ok().map(OutputFileId::from)))
-    }
-
-    fn from_process(pid: Pid) -> Self {
-        Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(OutputFileId::from)))
-    }
-
-    /// Whether a process has one of an attempt's output pipes or terminals open under a descriptor number that is not
-    /// in `except`. They are closed after their subtask, so later output would be lost.
-    fn are_open_in(self, pid: Pid, except: &[&str]) -> bool {
-        for descriptor in std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {
-            if except.iter().any(|number| descriptor.file_name() == **number) {
-                continue;
-            }
-            let Ok(target) = std::fs::read_link(descriptor.path()) else { continue };
-            let is_stream = target.starts_with("/dev/pts") || target.to_string_lossy().starts_with("pipe:");
-            if is_stream
-                && matches!(stat(&descriptor.path()), Ok(found) if self.0.contains(&Some(found.into())))
-            {
-                return true;
-            }
-        }
-        false
-    }
 }
 
 fn command_line(launch: &AttemptLaunch) -> impl Iterator<Item = SubtaskArgEntry<'_>> {

@@ -4,16 +4,17 @@
 
 mod fit;
 
-pub(super) use fit::{OutputFileIds, WorkerReuseObstacle, process_reuse_obstacle};
+pub(super) use fit::{WorkerReuseObstacle, process_reuse_obstacle};
 
-use crate::attempt::signals::kill_process_group;
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::{AttemptEndReport, AttemptKey, AttemptTable, RankProcess};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
-use crate::stdio::setup::RankStdio;
+use crate::rank_io::setup::RankStdio;
+use crate::table::meter::AttemptMeter;
+use crate::table::output_ids::OutputFileIds;
+use crate::table::signals::kill_process_group;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptEndReport, AttemptKey, AttemptTable, RankProcess};
 use crate::timers::{StarterTimer, StarterTimers};
-use crate::usage::AttemptMeter;
 use dc_model::wire::{AttemptLaunch, AttemptUsage, FromStarter};
 use dc_model::{JobUuid, Outcome};
 use dc_spool::kernel::next::{
@@ -107,7 +108,7 @@ impl WorkerHandover {
             RankProcess { pid: self.pid, started_at: Instant::now(), streams: stdio.streams },
         );
         if let Some(entry) = table.get_mut(self.to) {
-            entry.outputs = OutputFileIds::from_stdio(&stdio);
+            entry.outputs = OutputFileIds::from_fds(stdio.stdout(), stdio.stderr());
             entry.direct_files = stdio.direct_files;
             entry.cgroup = cgroup;
             entry.meter = meter;

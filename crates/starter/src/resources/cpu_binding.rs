@@ -1,9 +1,9 @@
 //! Checks whether ranks still run on the CPUs they were bound to: a kernel, or its MPI, may bind itself anew.
 //! Checked a second after the launch, then from time to time; reported once per attempt.
 
-use crate::attempt::table::{AttemptKey, AttemptTable, RankProcess};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
+use crate::table::{AttemptKey, AttemptTable, RankProcess};
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
 use dc_host::process::syscalls::cpu_affinity;

@@ -2,7 +2,6 @@
 
 pub(super) mod cpu_binding;
 mod job_cgroup;
-pub mod memory_binding;
 pub(super) mod node_oom;
 pub(super) mod oom;
 mod rank_cgroups;

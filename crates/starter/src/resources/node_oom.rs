@@ -1,7 +1,7 @@
 //! Recognises a rank that Linux has killed within its memory limit, because the jobs of its node had reached their
 //! common limit (docs/design/node-memory.md). Only control groups of version 2 tell whose limit was reached.
 
-use crate::attempt::table::AttemptEntry;
+use crate::table::AttemptEntry;
 use dc_exec::DcExecConfig;
 use std::fs;
 use std::path::Path;

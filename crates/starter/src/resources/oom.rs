@@ -2,8 +2,8 @@
 //! first; the counter of this process's cgroup; and the kernel log, which names the process, if it is readable. They
 //! are checked only when a rank died of a SIGKILL that dc did not send. A rank's own cgroup is checked however it ends.
 
-use crate::attempt::table::AttemptEntry;
 use crate::job::StarterJob;
+use crate::table::AttemptEntry;
 use dc_host::cgroup::own::{CgroupVersion, own_cgroup_dir};
 use dc_model::Outcome;
 use dc_sys::oom::read_oom_kill_count;

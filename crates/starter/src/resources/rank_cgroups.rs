@@ -1,8 +1,8 @@
 //! Gives each attempt a control group with its limits, where the host enforces them.
 
 use super::JobCgroups;
-use crate::attempt::table::AttemptEntry;
 use crate::control::socket::ControlSocket;
+use crate::table::AttemptEntry;
 use dc_host::abilities::PIDS_CONTROLLER;
 use dc_host::cgroup::parents;
 use dc_host::cgroup::parents::DEVICES_CONTROLLER;

@@ -11,7 +11,6 @@ mod watches;
 
 pub use files::glob::FileGlob;
 pub use files::numbered::numbered_restart_files;
-pub(crate) use watcher::attempt_link::WatcherEvent;
 pub use watcher::restore::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, NO_START_NOTICE};
 pub(crate) use watches::{RestartFileWatches, WatchAction, pass_on_request_of_script};
 
@@ -21,9 +20,6 @@ use watcher::restart_test::TEST_NOTICE;
 use watcher::restore::RENAMED_NOTICE;
 use watcher::tmpdir_files::LEFT_OUT_NOTICE;
 use watches::DOUBTFUL_EXIT_NOTICE;
-
-/// The fence group number that a gang's nodes use for their exchanges about restart files.
-pub(crate) const RESTART_FILES_FENCE_GROUP: u64 = u64::MAX - 2;
 
 /// Whether a notice about restart files is shown even with `-q`, because work is lost or the user has asked for it.
 pub(crate) fn is_urgent_notice(notice: &str) -> bool {

@@ -2,10 +2,10 @@
 //! does not lose it.
 
 use super::ServingState;
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::AttemptTable;
 use crate::client::saved_ends;
 use crate::control::socket::ControlSocket;
+use crate::table::AttemptTable;
+use crate::table::state_machine::AttemptState;
 use crate::timers::{StarterTimer, StarterTimers};
 use std::time::{Duration, Instant};
 

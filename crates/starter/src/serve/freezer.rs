@@ -1,7 +1,7 @@
 //! Suspends all descendants of the starter: by the freezer of cgroup v2, which they cannot notice, else by SIGSTOP.
 //! The freezer of cgroup v1 is not used, because its processes do not die of SIGKILL.
 
-use dc_host::process::syscalls::PidFd;
+use crate::attempt::signals::signal_descendant;
 use dc_host::process::{activity, children};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::unistd::{Pid, getpid};
@@ -65,12 +65,4 @@ impl RankFreezer {
             }
         }
     }
-}
-
-/// Signals a descendant. The pid may have been reused, so the process is opened first and its ancestry checked
-/// afterwards.
-pub(crate) fn signal_descendant(pid: Pid, signal: i32) -> bool {
-    let Ok(process) = PidFd::open(pid) else { return false };
-    let mut ancestors = std::iter::successors(children::parent_of(pid), |pid| children::parent_of(*pid));
-    ancestors.any(|ancestor| ancestor == getpid()) && process.signal(signal).is_ok()
 }

@@ -2,23 +2,24 @@
 //! expires at a set time. A private starter has one connection, and its lease lasts as long as that socket.
 
 mod end_reports;
-pub(crate) mod freezer;
+mod freezer;
 pub(super) mod lease;
-mod listener;
+pub(super) mod listener;
 mod pause;
 mod spool_watch;
-mod startup;
 mod suspension;
 mod watchdog;
 
 pub use end_reports::schedule_end_report_save;
 pub use listener::IncomingStarterConnection;
-pub use startup::{create_progress_file, main as serve};
 
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
+use dc_spool::progress::ProgressSlots;
 use lease::{StarterLease, StarterLeaseAction, StarterLeaseEvent};
 use listener::StarterListener;
-use std::os::fd::{AsFd, BorrowedFd};
+use nix::fcntl::OFlag;
+use nix::unistd::dup3;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -50,7 +51,7 @@ pub(super) struct ServingState {
 }
 
 impl ServingState {
-    fn new(dir: PathBuf, listener: StarterListener, lease: StarterLease, binds_cpus: bool) -> Self {
+    pub fn new(dir: PathBuf, listener: StarterListener, lease: StarterLease, binds_cpus: bool) -> Self {
         Self {
             spool_watch: spool_watch::SpoolWatch::new(&dir),
             dir,
@@ -195,6 +196,11 @@ impl ServingState {
     pub fn should_exit(&self) -> bool {
         self.should_exit
     }
+}
+
+/// Creates the ranks' progress file at the descriptor that was reserved for it. A private starter inherits its file.
+pub fn create_progress_file(ranks: u32, reserved: &mut OwnedFd) -> std::io::Result<()> {
+    Ok(dup3(ProgressSlots::create(ranks)?.as_fd(), reserved, OFlag::O_CLOEXEC)?)
 }
 
 #[cfg(test)]

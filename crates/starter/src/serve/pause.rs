@@ -3,8 +3,8 @@
 
 use super::ServingState;
 use super::lease::boottime_ns;
-use crate::attempt::table::AttemptTable;
 use crate::control::socket::ControlSocket;
+use crate::table::AttemptTable;
 use crate::timers::StarterTimers;
 use dc_host::cgroup::group::JobCgroup;
 use dc_model::wire::FromStarter;

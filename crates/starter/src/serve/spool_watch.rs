@@ -1,7 +1,7 @@
 //! Tells the failures that the node's disk has caused from an attempt's own. docs/design/node-states.md has the table.
 
-use crate::attempt::table::AttemptEntry;
 use crate::job::StarterJob;
+use crate::table::AttemptEntry;
 use dc_model::node::tmpdir::{env_value, job_tmpdir};
 use dc_model::{LaunchStage, Outcome, exit};
 use dc_sys::files::{call_within, free_bytes, is_disk_fault, probe_disk, shared};

@@ -10,17 +10,15 @@ mod process;
 mod stacks;
 
 use crate::attempt::processes::ProcessFinder;
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::{AttemptKey, AttemptTable};
-use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use crate::control::socket::ControlSocket;
+use crate::helper_events::{Finding, HelperEvent, HelperMailbox, ProbeResult, SilenceEvent};
 use crate::job::StarterJob;
-use crate::stdio::rank_io::RankIo;
+use crate::rank_io::RankIo;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptKey, AttemptTable};
 use crate::timers::{StarterTimer, StarterTimers};
-use dc_model::wire::{
-    FromStarter, NodeStacks, SilenceReport, StallOrder, StarterHello, WatchedRanks, WatchedState,
-};
-use probe::{Finding, LifeProbe, ProbeResult, ProbeTarget};
+use dc_model::wire::{FromStarter, SilenceReport, StarterHello, WatchedRanks, WatchedState};
+use probe::{LifeProbe, ProbeTarget};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::mpsc::{Sender, channel};
@@ -30,15 +28,6 @@ use std::time::{Duration, Instant};
 const LATENESS_MAX: Duration = Duration::from_secs(2);
 /// Looks take at most one part in this many of one core.
 const INTERVAL_PER_CPU_TIME_MIN: u32 = 100;
-
-/// What the threads of this module report to the event loop.
-#[derive(Debug)]
-pub enum SilenceEvent {
-    Probed(ProbeResult),
-    StacksTaken(WatchedRanks, NodeStacks),
-    /// The text says where the stacks are, or why they are not saved.
-    StacksSaved(WatchedRanks, Box<StallOrder>, String),
-}
 
 /// The silence of ranks that are watched together.
 #[derive(Default, Debug)]

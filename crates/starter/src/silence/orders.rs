@@ -1,10 +1,10 @@
 //! Carries out the orders of the judge: lines for the user, stacks, and the end of stalled ranks.
 
-use super::{SilenceEvent, SilenceWatch, stacks};
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
-use crate::checkpoint::lookups::HelperEvent;
+use super::{SilenceWatch, stacks};
 use crate::control::socket::ControlSocket;
+use crate::helper_events::{HelperEvent, SilenceEvent};
 use crate::job::StarterJob;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable};
 use dc_host::process::syscalls::pipe_identity;
 use dc_model::job::NodeMpiHint;
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};

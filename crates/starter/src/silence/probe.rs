@@ -5,6 +5,7 @@
 use super::files::{OpenFiles, directory_state, own_pipes};
 use super::mappings::MappedFiles;
 use super::process::{self, IoCounters};
+use crate::helper_events::{Finding, ProbeResult};
 use dc_host::process::children::descendants;
 use dc_host::process::tree::PipeId;
 use dc_model::wire::WatchedRanks;
@@ -23,16 +24,6 @@ const WAKEUP_BYTES_MAX: u64 = 8;
 /// dc's own commands write less than this between two looks, unless they merge or copy the job's data.
 const OWN_BYTES_MAX: u64 = 64 << 10;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Finding {
-    Life,
-    Silence,
-    /// A signal has stopped all the processes.
-    Stopped,
-    /// The processes wait for a file system, their input, a reader of their output or a debugger.
-    Waiting,
-}
-
 #[derive(Debug)]
 pub(super) struct ProbeTarget {
     pub ranks: WatchedRanks,
@@ -41,13 +32,6 @@ pub(super) struct ProbeTarget {
     pub input_pipes: Vec<PipeId>,
     /// Whether dc has written to the ranks' standard error since the last look.
     pub has_own_output: bool,
-}
-
-#[derive(Default, Debug)]
-pub struct ProbeResult {
-    pub(super) findings: Vec<(WatchedRanks, Finding)>,
-    /// The CPU time that the look took.
-    pub(super) cost: Duration,
 }
 
 /// What earlier looks have seen of ranks that are watched together.

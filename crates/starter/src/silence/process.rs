@@ -99,7 +99,7 @@ pub(super) fn is_of_dc(pid: Pid) -> bool {
 
 /// Adds the progress of a starter's ranks to a hash. A script has such a starter below it when it runs `dcrun --local`.
 pub(super) fn hash_progress(pid: Pid, hasher: &mut impl Hasher) -> Option<()> {
-    let path = format!("/proc/{pid}/fd/{}", crate::PROGRESS_FD);
+    let path = format!("/proc/{pid}/fd/{}", crate::control::inherited_fds::PROGRESS_FD);
     if !read_link(&path).ok()?.to_str()?.starts_with("/memfd:dc-progress") {
         return None;
     }

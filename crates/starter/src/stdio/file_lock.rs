@@ -4,7 +4,7 @@
 use super::files::lacks_final_newline;
 use super::label::LineCursor;
 use super::old_output::is_from_before;
-use crate::client::lock::whole_file_lock;
+use crate::whole_file_lock::whole_file_lock;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;

@@ -7,11 +7,10 @@ use super::label::LineCursor;
 use super::old_output;
 use super::private_dirs::PrivateDirs;
 use super::shared_file::SharedOutputFile;
-use dc_model::SubtaskId;
 use dc_model::job::{Array, OutputOpenMode, StdinSource};
-use dc_model::slurm;
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
+use dc_model::{LaunchStage, SubtaskId, slurm};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl, open};
 use nix::sys::stat::{Mode, SFlag, fstat};
@@ -39,6 +38,21 @@ impl StreamFileError {
     pub(crate) fn new(what: &str, name: &[u8], errno: Errno) -> Self {
         let shown = String::from_utf8_lossy(name).escape_debug().to_string();
         Self { text: format!("cannot {what} {shown}: {}", std::io::Error::from(errno)), errno }
+    }
+}
+
+/// Why a rank's output could not be stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OutputStoreError {
+    pub stage: LaunchStage,
+    pub errno: i32,
+    /// The message for the user.
+    pub text: String,
+}
+
+impl From<StreamFileError> for OutputStoreError {
+    fn from(error: StreamFileError) -> Self {
+        Self { stage: LaunchStage::Output, errno: error.errno as i32, text: error.text }
     }
 }
 

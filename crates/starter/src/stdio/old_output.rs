@@ -6,7 +6,7 @@
 //!
 //! Reading the clock removes only what any node of the job would remove, so a node may do so at any time.
 
-use crate::client::lock::whole_file_lock;
+use crate::whole_file_lock::whole_file_lock;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;

@@ -30,7 +30,7 @@ const READS_AFTER_EXIT_MAX: u32 = 64;
 /// starter's executable on any node.
 #[must_use]
 pub fn pty_shell_command() -> String {
-    format!("exec /proc/$PPID/exe {} {PTY_ROLE_ARG} \"$@\"", crate::STARTER_ROLE_ARG)
+    format!("exec /proc/$PPID/exe {} {PTY_ROLE_ARG} \"$@\"", crate::spawn::STARTER_ROLE_ARG)
 }
 
 /// Whether the job is a user's session at a terminal.

@@ -1,24 +1,18 @@
 //! Samples the usage of running attempts (docs/design/usage.md). A script or array task is sampled by itself; the
 //! ranks of any other job are sampled together.
 
-mod measure;
-mod meter;
-
-pub use measure::SampleResult;
-pub use meter::AttemptMeter;
-
 use crate::attempt::processes::ProcessFinder;
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
-use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use crate::control::socket::ControlSocket;
+use crate::helper_events::{HelperEvent, HelperMailbox};
 use crate::job::StarterJob;
+use crate::sample::{AttemptProcesses, SampleRequest, SampleResult, SharedPageEstimate, take_sample};
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable};
 use dc_host::devices::usage::GpuMeter;
 use dc_host::process::activity::ProcessActivity;
 use dc_host::process::usage::ProcessTreeUsage;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
 use dc_model::wire::{FromStarter, StarterHost};
-use measure::{AttemptProcesses, SampleRequest, SharedPageEstimate, take_sample};
 use nix::time::{ClockId, clock_gettime};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::mpsc::{Sender, channel};

@@ -1,18 +1,20 @@
 //! Exchanges of data between a gang's nodes: each node contributes bytes, and gets those of all.
 
 use super::NativeGang;
-use crate::checkpoint::lookups::PickedCheckpointSet;
 use crate::checkpoint::safe_sets::{SAFE_SET_FENCE_GROUP, SafeSetContribution};
 use crate::gang::fences::oversized_fence_notice;
 use crate::gang::ranks::{GangRanks, GangStage};
 use crate::gang::torch::TORCH_FENCE_GROUP;
 use crate::gang::{GangAction, GangEffects, launcher_failure};
+use crate::helper_events::PickedCheckpointSet;
 use crate::pmix::protocol::{MpiServiceReply, ToPmixServer};
-use crate::restart_files::RESTART_FILES_FENCE_GROUP;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::wire::MpiFence;
 use dc_model::{Attempt, Outcome, Restart};
 use std::collections::BTreeMap;
+
+/// The fence group number that a gang's nodes use for their exchanges about restart files.
+const RESTART_FILES_FENCE_GROUP: u64 = u64::MAX - 2;
 
 /// What waits for the answer to an exchange of data between a gang's nodes.
 #[derive(Debug)]

@@ -13,13 +13,14 @@ pub use launch::NativeRankLaunch;
 pub use rank_exit::STEP_FAILED_NOTICE;
 pub use requests::SPAWN_FAILED_NOTICE;
 
+use super::GangEffects;
 use super::interfaces::MpiInterfaces;
 use super::pmi::{PmiAction, PmiServer, fence_group_number};
 use super::ranks::GangRanks;
 use super::torch::TorchRendezvous;
-use super::{GangDeadline, GangEffects};
 use crate::launch::compat_env;
 use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member, SpawnProgram};
+use crate::timers::GangDeadline;
 use dc_host::process::syscalls::cpu_affinity;
 use dc_model::Attempt;
 use dc_model::args::SubtaskArgEntry;

@@ -3,7 +3,6 @@
 use super::exchanges::ExchangeWaiter;
 use super::requests::MpiRequester;
 use super::{NativeGang, rank_exit};
-use crate::STARTER_ROLE_ARG;
 use crate::gang::launcher::{GangLauncher, LauncherCommand};
 use crate::gang::open_mpi::{self, OpenMpiContext};
 use crate::gang::pmi::{MpiRankPhase, fence_group_number};
@@ -17,6 +16,7 @@ use crate::pmix::protocol::{
     FromPmixServer, JOB_WORLD_NUMBER, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR,
     ToPmixServer,
 };
+use crate::spawn::STARTER_ROLE_ARG;
 use dc_model::wire::{FrameBuffer, MpiFence};
 use dc_model::{CpuSet, Outcome};
 use std::collections::BTreeSet;

@@ -1,11 +1,12 @@
 //! Handles the exit of natively launched MPI ranks: by MPI_Abort, without MPI_Init or MPI_Finalize, or normally.
 
 use super::NativeGang;
-use crate::attempt::state_machine::AttemptState;
+use crate::gang::GangEffects;
 use crate::gang::pmi::MpiRankPhase;
 use crate::gang::ranks::GangRanks;
-use crate::gang::{GangDeadline, GangEffects};
 use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member};
+use crate::table::state_machine::AttemptState;
+use crate::timers::GangDeadline;
 use dc_host::process::syscalls::signal_group;
 use dc_model::Outcome;
 use nix::libc::SIGKILL;

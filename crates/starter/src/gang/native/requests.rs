@@ -3,14 +3,15 @@
 
 use super::NativeGang;
 use super::exchanges::ExchangeWaiter;
+use crate::gang::GangEffects;
 use crate::gang::pmi::requests::format_reply;
 use crate::gang::ranks::GangRanks;
 use crate::gang::services::{
     GangServices, MpiRequestId, MpiServiceEffect, MpiServicePost, SPAWNED_PROCESSES_MAX,
     ServiceRoundContribution,
 };
-use crate::gang::{GangDeadline, GangEffects};
 use crate::pmix::protocol::{Member, MpiServiceReply, MpiServiceRequest, MpiWireFormat, ToPmixServer};
+use crate::timers::GangDeadline;
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter};
 use dc_model::job::NodeMpiHint;
 use dc_model::wire::MpiFenceId;

@@ -2,8 +2,6 @@
 //! output; the host's attempt lasts until it has ended, and fails if it fails.
 
 use super::{MpiWorld, NativeGang};
-use crate::attempt::signals::kill_process_group;
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::gang::launcher_command::{without_misleading_vars, without_overridden};
 use crate::gang::pmi::{MpiRankPhase, PmiServer};
 use crate::gang::ranks::GangRanks;
@@ -11,7 +9,9 @@ use crate::gang::services::MpiServicePost;
 use crate::gang::{GangEffects, launcher_error};
 use crate::job::{StarterJob, nul_byte_error};
 use crate::pmix::protocol::{Member, MpiSpawnRequest, SpawnProgram};
-use crate::usage::AttemptMeter;
+use crate::table::meter::AttemptMeter;
+use crate::table::signals::kill_process_group;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
 use dc_host::process::syscalls::{ProcessTermination, signal_group, signal_process};
 use dc_model::wire::AttemptLaunch;

@@ -4,7 +4,7 @@
 //! locks no other job is ever found.
 
 use super::glob::MatchedFile;
-use crate::client::lock::whole_file_lock;
+use crate::whole_file_lock::whole_file_lock;
 use dc_model::JobUuid;
 use dc_sys::files::shared;
 use dc_sys::hash::hash64;

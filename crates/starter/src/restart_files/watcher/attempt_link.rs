@@ -1,12 +1,11 @@
 //! What a watcher's thread knows of its attempt, and its messages to the event loop and to the gang's other nodes.
 
-use super::held_shells::HeldShells;
-use super::restore::StartPoint;
 use super::tmpdir_files::LEFT_OUT_NOTICE;
-use crate::attempt::table::AttemptKey;
-use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
-use crate::restart_files::files::writers;
+use crate::held_shells::HeldShells;
+use crate::helper_events::{HelperEvent, HelperMailbox, TestOrder, WatcherEvent};
+use crate::proc_stat;
 use crate::restart_files::rules::progress::ProgramExit;
+use crate::table::AttemptKey;
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
 use nix::unistd::Pid;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -47,43 +46,6 @@ pub enum RankEnd {
     Killed,
     /// The rank has failed, or dc has killed it.
     Failed,
-}
-
-#[derive(Debug)]
-pub enum WatcherEvent {
-    /// The ranks may start. The error is a line for the user.
-    Ready(Result<StartPoint, String>),
-    Notice(String),
-    Exchange(Vec<u8>),
-    SaveIsDue,
-    /// The program inside these shells has exited on request.
-    ProgramExited(HeldShells),
-    /// Whether a stop signal could cut a save short.
-    Saving(bool),
-    /// Whether a file exists that the command of `--save-by` has created.
-    StopFile(bool),
-    Stored {
-        step: u64,
-    },
-    /// The program has saved since the last request.
-    Answered,
-    Test(TestOrder),
-    /// The thread ends. The program `has_restart_files` if a restart would not be one from the beginning.
-    Finished {
-        has_restart_files: bool,
-    },
-}
-
-/// The steps of `--test-restart`.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum TestOrder {
-    #[default]
-    None,
-    /// The next end of a rank belongs to the test. All nodes learn this before one kills its ranks.
-    Prepare,
-    Kill,
-    /// The user has been told the result.
-    Done,
 }
 
 /// The leader's message to the other nodes of a gang.
@@ -291,7 +253,7 @@ impl AttemptLink {
         self.receive(Duration::ZERO);
         self.end.is_none()
             && !self.has_inner_failure
-            && !self.rank_pids.iter().any(|pid| writers::is_exiting(*pid))
+            && !self.rank_pids.iter().any(|pid| proc_stat::is_exiting(*pid))
     }
 
     /// Waits for a condition. `None` once the other nodes cannot be expected to answer.

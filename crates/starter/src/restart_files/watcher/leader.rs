@@ -2,12 +2,13 @@
 //! saves.
 
 use super::WatcherSetup;
-use super::attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, TestOrder, Vote, WatcherEvent};
-use super::held_shells::{HeldShells, ProgramState};
+use super::attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, Vote};
 use super::restart_test::RestartTest;
-use super::restore::{PreparedRestart, StartPoint, prepare_first_start, prepare_restart};
+use super::restore::{PreparedRestart, prepare_first_start, prepare_restart};
 use super::store::{GenerationStore, StoreOutcome};
 use super::tmpdir_files::excluded_paths;
+use crate::held_shells::{HeldShells, ProgramState};
+use crate::helper_events::{StartPoint, TestOrder, WatcherEvent};
 use crate::restart_files::files::aside::MovedFiles;
 use crate::restart_files::files::file_starts::FileStarts;
 use crate::restart_files::files::glob::{FilePatterns, FileStamp};

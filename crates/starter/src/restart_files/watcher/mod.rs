@@ -3,22 +3,21 @@
 //! their names, so that the checkpoint set is complete.
 
 pub(super) mod attempt_link;
-pub(super) mod held_shells;
 mod leader;
 pub(super) mod restart_test;
 pub(super) mod restore;
 mod store;
 pub(super) mod tmpdir_files;
 
+use crate::helper_events::{StartPoint, TestOrder, WatcherEvent};
 use crate::restart_files::files::opened::OpenedFiles;
 use crate::restart_files::files::pattern_lock::relative_name;
 use crate::restart_files::files::writers::WriterSearch;
-use attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, TestOrder, Vote, WatcherEvent};
+use attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, Vote};
 use dc_model::job::RestartFileOptions;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::{CheckpointError, CheckpointReader, StoredFiles};
 use leader::lead;
-use restore::StartPoint;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use store::GenerationStore;

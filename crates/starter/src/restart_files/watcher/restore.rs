@@ -2,6 +2,7 @@
 
 use super::WatcherSetup;
 use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
+use crate::helper_events::StartPoint;
 use crate::restart_files::files::aside::{MoveError, MovedFiles};
 use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
 use crate::restart_files::files::note::{NOTE_PREFIX, NoteFile};
@@ -40,16 +41,6 @@ pub enum RestoreError {
     Checkpoint(#[from] CheckpointError),
     #[error(transparent)]
     Move(#[from] MoveError),
-}
-
-/// What the ranks start from.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub enum StartPoint {
-    #[default]
-    Beginning,
-    /// Restart files, with the values of `{checkpoint}`. Those of an earlier job have none.
-    Files(Vec<String>),
-    Refused,
 }
 
 /// The result of preparing a restart.

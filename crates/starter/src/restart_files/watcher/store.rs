@@ -1,8 +1,9 @@
 //! Writes generations of restart files into the job's spool, as checkpoints.
 
 use super::WatcherSetup;
-use super::attempt_link::{AttemptLink, WatcherEvent};
+use super::attempt_link::AttemptLink;
 use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
+use crate::helper_events::WatcherEvent;
 use crate::restart_files::files::glob::FilePatterns;
 use crate::restart_files::files::opened::OpenedFiles;
 use dc_model::Restart;

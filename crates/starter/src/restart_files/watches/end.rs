@@ -1,13 +1,13 @@
 //! Tells the watcher how its attempts have ended, and completes their reports once it has stored the last generation.
 
 use super::{RestartFileWatch, RestartFileWatches, asks_to_terminate};
-use crate::attempt::table::{AttemptEndReport, AttemptEntry, AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use crate::restart_files::rules::progress::ProgramExit;
 use crate::restart_files::watcher::attempt_link::{RankEnd, ToWatcher};
 use crate::restart_files::watcher::restart_test::TestStage;
 use crate::restart_files::watcher::restore::BEGINS_AGAIN_NOTICE;
+use crate::table::{AttemptEndReport, AttemptEntry, AttemptKey, AttemptTable};
 use dc_model::job::{RestartFileOptions, SaveMethod};
 use dc_model::wire::FileFootprint;
 use dc_model::{LaunchStage, Outcome, exit};

@@ -9,12 +9,13 @@ mod start;
 pub use end::DOUBTFUL_EXIT_NOTICE;
 pub use saving::pass_on_request_of_script;
 
-use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
+use crate::helper_events::{StartPoint, TestOrder, WatcherEvent};
 use crate::job::StarterJob;
-use crate::restart_files::watcher::attempt_link::{RankEnd, TestOrder, ToWatcher, WatcherEvent};
+use crate::restart_files::watcher::attempt_link::{RankEnd, ToWatcher};
 use crate::restart_files::watcher::restart_test::{TEST_NOTICE, TestStage};
-use crate::restart_files::watcher::restore::{self, BEGINS_AGAIN_NOTICE, StartPoint};
+use crate::restart_files::watcher::restore::{self, BEGINS_AGAIN_NOTICE};
+use crate::table::{AttemptKey, AttemptTable};
 use dc_model::job::{RestartFileOptions, SaveMethod};
 use dc_model::{Rank, exit};
 use nix::libc::{SIGINT, SIGTERM};

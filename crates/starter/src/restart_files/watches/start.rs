@@ -1,18 +1,18 @@
 //! Starts the watcher of attempts, and has them launched from the files that it restores.
 
 use super::{RestartFileWatch, RestartFileWatches};
-use crate::attempt::table::{AttemptKey, AttemptTable};
+use crate::attempt::command::RankCommand;
+use crate::checkpoint::RestartCheckpoint;
 use crate::control::socket::ControlSocket;
 use crate::gang::{LocalGang, memfd_with_content};
+use crate::helper_events::StartPoint;
 use crate::job::{StarterJob, nul_byte_error};
-use crate::launch::command::RankCommand;
-use crate::launch::env::RestartCheckpoint;
 use crate::restart_files::files::glob::{ANY_RANK, FileGlob};
 use crate::restart_files::files::stop_files::created_files;
 use crate::restart_files::watcher::attempt_link::AttemptLink;
 use crate::restart_files::watcher::restart_test::TestStage;
-use crate::restart_files::watcher::restore::StartPoint;
 use crate::restart_files::watcher::{WatcherSetup, run_watcher};
+use crate::table::{AttemptKey, AttemptTable};
 use dc_host::launch::ProcessLaunchError;
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, RestartFileOptions, SaveMethod};
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};

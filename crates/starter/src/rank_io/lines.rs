@@ -1,5 +1,5 @@
 //! Splits a byte stream into whole lines. At most a part of one line is kept back, never more than
-//! [`LINE_BYTES_MAX`]; a longer line is split, and `long_lines.rs` joins it again. A carriage return ends a piece too,
+//! [`LINE_BYTES_MAX`]; a longer line is split, and `stdio/long_lines.rs` joins it again. A carriage return ends a piece too,
 //! so that progress lines are seen.
 
 use dc_model::wire::LINE_BYTES_MAX;

@@ -1,23 +1,31 @@
 //! The standard streams of all ranks on this node, from their launch until their last output is delivered.
 
-use super::drains::{OutputDrains, OutputStoreError};
-use super::files::StreamFileError;
-use super::output_socket::OutputSocket;
-use super::pipes::{DRAIN_TIMEOUT, OutputPipes, StreamKey};
-use super::setup::{RankStdio, StdioRequest, StdioSetupError, open_streams};
-use super::stdin_feeds::StdinFeeds;
-use crate::attempt::signals::kill_process_group;
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
+mod copy;
+mod drains;
+mod lines;
+pub(super) mod output_socket;
+mod pipes;
+pub(super) mod setup;
+mod stdin_feeds;
+
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
+use crate::stdio::files::{OutputStoreError, StreamFileError};
+use crate::table::signals::kill_process_group;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable, StreamKey};
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::launch::ProcessLaunchError;
 use dc_model::LaunchStage;
 use dc_model::wire::{AttemptLaunch, FromStarter, INPUT_BYTES_MAX, InputContinuation};
+use drains::OutputDrains;
 use nix::errno::Errno;
+use output_socket::OutputSocket;
+use pipes::{DRAIN_TIMEOUT, OutputPipes};
+use setup::{RankStdio, StdioRequest, StdioSetupError, open_streams};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Instant;
+use stdin_feeds::StdinFeeds;
 
 #[derive(Debug)]
 pub struct RankIo {

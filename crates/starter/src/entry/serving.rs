@@ -4,25 +4,24 @@
 //! Unsafe because it forks: right at its start, when it has one thread.
 #![allow(unsafe_code)]
 
-use super::ServingState;
-use super::lease::StarterLease;
-use super::listener::{LEASE_TIMER_TOKEN, StarterListenError, StarterListener};
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
 use crate::control::inherited_fds::PROGRESS_FD;
 use crate::control::socket::ControlSocket;
 use crate::event_loop::Starter;
-use crate::stdio::output_socket::OutputSocket;
+use crate::rank_io::output_socket::OutputSocket;
+use crate::serve::ServingState;
+use crate::serve::lease::StarterLease;
+use crate::serve::listener::{LEASE_TIMER_TOKEN, StarterListenError, StarterListener};
 use dc_host::process::syscalls::{ProcessTermination, WaitTarget, close_fds_from, reap, reap_blocking};
 use dc_model::exit;
 use dc_spool::layout;
-use dc_spool::progress::ProgressSlots;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, dup3, fork, pipe2, read, setsid, write};
+use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork, pipe2, read, setsid, write};
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -139,11 +138,6 @@ fn reserve_progress_fd() -> nix::Result<OwnedFd> {
     // SAFETY: just created, and owned by nobody else.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     if fd.as_raw_fd() == PROGRESS_FD { Ok(fd) } else { Err(Errno::EBUSY) }
-}
-
-/// Creates the ranks' progress file at the descriptor that was reserved for it. A private starter inherits its file.
-pub fn create_progress_file(ranks: u32, reserved: &mut OwnedFd) -> io::Result<()> {
-    Ok(dup3(ProgressSlots::create(ranks)?.as_fd(), reserved, OFlag::O_CLOEXEC)?)
 }
 
 fn create_starter(request: &ServeArgs, progress: OwnedFd) -> Result<Starter, ServeStartupError> {

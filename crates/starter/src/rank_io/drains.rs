@@ -2,13 +2,13 @@
 //! pipe and writes, so that a slow or hanging disk holds up its own ranks and nothing else.
 
 use super::copy::OutputCopy;
-use super::files::{StreamFileError, write_all};
 use super::lines::LineSplitter;
-use super::long_lines::LongLines;
 use super::setup::StdioRequest;
-use super::shared_file::SharedOutputFile;
-use crate::attempt::table::AttemptKey;
-use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use crate::helper_events::{HelperEvent, HelperMailbox};
+use crate::stdio::files::{OutputStoreError, write_all};
+use crate::stdio::long_lines::LongLines;
+use crate::stdio::shared_file::SharedOutputFile;
+use crate::table::AttemptKey;
 use dc_host::process::syscalls::bytes_readable;
 use dc_model::wire::{LINE_BYTES_MAX, OutputFrame};
 use dc_model::{Attempt, LaunchStage, Rank, SubtaskId};
@@ -26,21 +26,6 @@ use std::sync::{Arc, Weak};
 const PIPE_READ_BYTES: usize = LINE_BYTES_MAX;
 /// The stack size of a drain thread: small, because its read buffers are on the heap.
 const DRAIN_THREAD_STACK_BYTES: usize = 256 << 10;
-
-/// Why a rank's output could not be stored.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OutputStoreError {
-    pub stage: LaunchStage,
-    pub errno: i32,
-    /// The message for the user.
-    pub text: String,
-}
-
-impl From<StreamFileError> for OutputStoreError {
-    fn from(error: StreamFileError) -> Self {
-        Self { stage: LaunchStage::Output, errno: error.errno as i32, text: error.text }
-    }
-}
 
 /// Where a drain thread writes a rank's output: a shared file, or the subtask's result.
 #[derive(Debug)]

@@ -3,6 +3,7 @@
 
 use super::lines::LineSplitter;
 use super::output_socket::OutputSocket;
+use crate::table::StreamKey;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::syscalls::bytes_readable;
 use dc_model::wire::{AttemptLaunch, LINE_BYTES_MAX, OutputFrame};
@@ -15,7 +16,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use nix::sys::stat::Mode;
 use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use nix::unistd::{pipe2, read};
-use slotmap::{Key, KeyData, SlotMap, new_key_type};
+use slotmap::{Key, KeyData, SlotMap};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -25,11 +26,6 @@ const PIPE_READ_BYTES: usize = 64 << 10;
 /// An upper bound on the bytes that Linux buffers in a pseudo-terminal, which cannot be asked how much it holds.
 const TERMINAL_BYTES_MAX: usize = 256 << 10;
 const EPOLL_EVENTS_MAX: usize = 64;
-
-new_key_type! {
-    /// Identifies a stream; never reused.
-    pub struct StreamKey;
-}
 
 /// The stage in a stream's life, which decides how long it is still read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,9 +1,9 @@
 //! Attempts between their admission and their exec that the event loop has to come back to.
 
-use crate::attempt::state_machine::AttemptState;
-use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
+use crate::table::state_machine::AttemptState;
+use crate::table::{AttemptKey, AttemptTable};
 use std::collections::VecDeque;
 
 #[derive(Debug, Default)]

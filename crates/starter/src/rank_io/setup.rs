@@ -1,12 +1,12 @@
 //! Sets up a rank's stdin, stdout and stderr before its launch: pipes, files or /dev/null.
 
 use super::copy::OutputCopy;
-use super::drains::{DrainTarget, OutputDrains, OutputStoreError, result_error, unwritten_result};
-use super::files::{DirectOutputFile, OpenedOutput, StreamFileError};
-use super::pipes::{OutputPipes, StreamKey};
+use super::drains::{DrainTarget, OutputDrains, result_error, unwritten_result};
+use super::pipes::OutputPipes;
 use super::stdin_feeds::StdinFeeds;
-use crate::attempt::table::AttemptKey;
 use crate::job::StarterJob;
+use crate::stdio::files::{DirectOutputFile, OpenedOutput, OutputStoreError, StreamFileError};
+use crate::table::{AttemptKey, StreamKey};
 use dc_model::wire::{AttemptLaunch, OutputSink};
 use dc_spool::result::{Dtype, Layout, ResultStore};
 use nix::errno::Errno;

@@ -1,33 +1,46 @@
 //! The table of live attempts, indexed by key, process and subtask.
 
-use super::outcome::launch_failure;
-use super::state_machine::{AttemptAction, AttemptEvent, AttemptState, transition};
-use crate::stdio::pipes::StreamKey;
+mod local_ranks;
+pub(super) mod meter;
+pub(super) mod output_ids;
+pub(super) mod signals;
+pub(super) mod state_machine;
+pub(super) mod waits;
+
+use crate::checkpoint::RestartCheckpoint;
+use crate::stdio::files::DirectOutputFile;
 use dc_host::launch::ProcessLaunchError;
+use dc_model::usage::UsageTotals;
 use dc_model::wire::{
     AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
 };
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
+use local_ranks::LocalRankAllocator;
+use meter::AttemptMeter;
 use nix::unistd::Pid;
+use output_ids::OutputFileIds;
 use slotmap::{SlotMap, new_key_type};
+use state_machine::{AttemptAction, AttemptEvent, AttemptState, transition};
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::io::Write;
-use std::time::{Duration, Instant};
-
-use super::leftovers::LeftoverActivity;
-use crate::checkpoint::requests::PendingCheckpointRequest;
-use crate::control::connection::attempt_summary;
-use crate::launch::env::RestartCheckpoint;
-use crate::launch::local_ranks::LocalRankAllocator;
-use crate::stdio::files::DirectOutputFile;
-use crate::usage::AttemptMeter;
-use dc_model::usage::UsageTotals;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+use waits::{LeftoverActivity, PendingCheckpointRequest, SuspendedWrappers, TaskSuspension};
 
 new_key_type! {
     /// Identifies an attempt; never reused.
     pub struct AttemptKey;
+    /// Identifies a stream; never reused.
+    pub struct StreamKey;
+}
+
+/// The processes whose writes are judged together.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Writer {
+    /// This node's ranks of an MPI job.
+    Gang,
+    Subtask(AttemptKey),
 }
 
 /// The facts about an attempt's end that are reported to dcrun.
@@ -128,12 +141,12 @@ pub struct AttemptEntry {
     /// A script's standard error, while it runs.
     pub stderr: Option<std::fs::File>,
     pub meter: AttemptMeter,
-    pub outputs: crate::persistent_worker::OutputFileIds,
+    pub outputs: OutputFileIds,
     pub paused: Duration,
     /// Whether the attempt has written files, once that is decided.
     pub footprint: Option<FileFootprint>,
-    pub suspended_wrappers: super::stopping::SuspendedWrappers,
-    pub suspension: super::suspension::TaskSuspension,
+    pub suspended_wrappers: SuspendedWrappers,
+    pub suspension: TaskSuspension,
 }
 
 impl AttemptEntry {
@@ -284,6 +297,27 @@ impl AttemptEntry {
             summary.devices.clone_from(devices);
         }
         summary
+    }
+}
+
+pub fn launch_failure(error: ProcessLaunchError) -> Outcome {
+    Outcome::NotLaunched { stage: error.stage, errno: error.errno }
+}
+
+/// Describes an attempt for the state that is sent to a new client.
+pub(crate) fn attempt_summary(
+    launch: &AttemptLaunch,
+    phase: StarterAttemptPhase,
+    from: Option<dc_model::Restart>,
+) -> StarterAttempt {
+    StarterAttempt {
+        subtask: launch.subtask,
+        attempt: launch.attempt,
+        rank: launch.rank,
+        cpus: launch.usable_cpus(),
+        devices: launch.resources.devices.clone(),
+        phase,
+        from,
     }
 }
 
@@ -449,7 +483,7 @@ impl AttemptTable {
     /// Whether an attempt is stopped with all ranks, or is a task that is suspended by itself.
     #[must_use]
     pub fn is_stopped(&self, key: AttemptKey) -> bool {
-        self.is_frozen || matches!(self.get(key), Some(entry) if entry.suspension.since().is_some())
+        self.is_frozen || matches!(self.get(key), Some(entry) if entry.suspension.since.is_some())
     }
 
     /// Whether all ranks are paused, for their lease or for an operator.

@@ -1,11 +1,11 @@
 //! The entry point of the starter's program: its first argument selects what it acts as.
 
+pub(super) mod serving;
+
 use crate::client::{SERVE_ROLE_ARG, SWEEP_ROLE_ARG, sweep_helper};
 use crate::container::{entry, keeper};
+use crate::spawn::STARTER_ROLE_ARG;
 use std::process::ExitCode;
-
-/// The first argument that makes dcrun act as the starter's program; dc-starter ignores it.
-pub const STARTER_ROLE_ARG: &str = "--starter";
 
 /// The starter's program: takes over descriptors 3, 4 and 5 from dcrun, and runs until everything has ended.
 /// With `serve DIRECTORY` it outlives the process that started it, and accepts connections on a socket there.
@@ -20,14 +20,14 @@ pub fn main() -> ExitCode {
             crate::pmix::main()
         }
         Some(arg) if arg == crate::stdio::pty::PTY_ROLE_ARG => crate::stdio::pty::main(args),
-        Some(arg) if arg == super::items::SUPERVISOR_ROLE_ARG => super::items::run_supervisor(args),
-        Some(arg) if arg == super::items::EXTRA_SUPERVISOR_ROLE_ARG => {
-            super::items::run_extra_supervisor(args)
+        Some(arg) if arg == crate::items::SUPERVISOR_ROLE_ARG => crate::items::run_supervisor(args),
+        Some(arg) if arg == crate::items::EXTRA_SUPERVISOR_ROLE_ARG => {
+            crate::items::run_extra_supervisor(args)
         }
-        Some(arg) if arg == super::exec_session::EXEC_SESSION_ROLE_ARG => super::exec_session::main(args),
+        Some(arg) if arg == crate::exec_session::EXEC_SESSION_ROLE_ARG => crate::exec_session::main(args),
         Some(arg) if arg == keeper::KEEPER_ROLE_ARG => keeper::main(args),
         Some(arg) if arg == entry::ENTRY_ROLE_ARG => entry::main(args),
-        Some(arg) if arg == SERVE_ROLE_ARG => super::serve(args),
+        Some(arg) if arg == SERVE_ROLE_ARG => serving::main(args),
         Some(arg) if arg == SWEEP_ROLE_ARG => sweep_helper::main(args),
         _ => crate::event_loop::serve_dcrun(),
     }

@@ -1,6 +1,6 @@
 //! Takes one sample of a group of attempts. This runs in a thread of its own, since /proc and GPU drivers may block.
 
-use crate::attempt::table::AttemptKey;
+use crate::table::AttemptKey;
 use dc_host::devices::usage::GpuMeter;
 use dc_host::process::usage::{ProcessTreeUsage, cgroup_memory_bytes, resident_and_proportional_bytes};
 use dc_model::usage::{CurrentUsage, UsageTotals};
@@ -17,7 +17,7 @@ const RECOUNT_INTERVAL_PER_CPU_TIME: u32 = 50_000;
 const RECOUNT_INTERVAL_MAX_PER_CPU_TIME: u32 = 1000;
 
 #[derive(Debug)]
-pub(super) struct AttemptProcesses {
+pub struct AttemptProcesses {
     pub key: AttemptKey,
     /// The starter's children that belong to the attempt.
     pub roots: Vec<Pid>,
@@ -28,7 +28,7 @@ pub(super) struct AttemptProcesses {
 }
 
 #[derive(Debug)]
-pub(super) struct SampleRequest {
+pub struct SampleRequest {
     pub script: Option<AttemptKey>,
     pub attempts: Vec<AttemptProcesses>,
     /// Each GPU, and whether other jobs share it.
@@ -40,19 +40,19 @@ pub(super) struct SampleRequest {
 
 #[derive(Debug)]
 pub struct SampleResult {
-    pub(super) script: Option<AttemptKey>,
-    pub(super) attempts: Vec<(AttemptKey, UsageTotals)>,
+    pub script: Option<AttemptKey>,
+    pub attempts: Vec<(AttemptKey, UsageTotals)>,
     /// Memory, and the GPUs' load and memory.
-    pub(super) current: CurrentUsage,
-    pub(super) shared_pages: SharedPageEstimate,
+    pub current: CurrentUsage,
+    pub shared_pages: SharedPageEstimate,
     /// The CPU time that the sample took, without that of counting shared pages.
-    pub(super) cost: Duration,
+    pub cost: Duration,
 }
 
 /// How much of a group's resident memory remains if shared pages count once, as after a fork. Counting them is slow,
 /// so it is repeated only when the memory has grown by a quarter, or at long intervals.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct SharedPageEstimate {
+pub struct SharedPageEstimate {
     /// Resident and proportional bytes at the last count.
     counted: (u64, u64),
     highest_counted_bytes: u64,
@@ -91,7 +91,7 @@ impl SharedPageEstimate {
     }
 }
 
-pub(super) fn take_sample(request: SampleRequest, gpu_meter: &GpuMeter) -> SampleResult {
+pub fn take_sample(request: SampleRequest, gpu_meter: &GpuMeter) -> SampleResult {
     let SampleRequest { script, attempts, gpus, are_gpus_amd, cores, mut shared_pages } = request;
     let before = thread_cpu_time();
     let trees: Vec<_> = attempts

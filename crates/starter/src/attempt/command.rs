@@ -1,10 +1,10 @@
 //! The program, arguments and variables of one rank, and the plan for its launch.
 
-use super::env::{own_directory, path_var};
-use super::gpu_env::ALLOWED_GPUS_VARIABLE;
-use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
 use crate::job::{StarterJob, nul_byte_error};
-use crate::stdio::setup::RankStdio;
+use crate::launch::env::{own_directory, path_var};
+use crate::launch::gpu_env::ALLOWED_GPUS_VARIABLE;
+use crate::rank_io::setup::RankStdio;
+use crate::table::{AttemptEntry, AttemptKey, AttemptTable};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_model::LaunchStage;
 use dc_model::args::SubtaskArgEntry;

@@ -2,8 +2,9 @@
 //! thread starts when a rank has run for a while or reports checkpoints: jobs of short ranks go without it,
 //! because closing an inotify descriptor takes longer than such a job.
 
-use super::lookups::{CHECKPOINTS_KEPT, HelperEvent, HelperMailbox};
-use super::safe_sets::{SafeSetAgreement, SafeSetContribution};
+use super::lookups::CHECKPOINTS_KEPT;
+use crate::checkpoint::safe_sets::{SafeSetAgreement, SafeSetContribution};
+use crate::helper_events::{HelperEvent, HelperMailbox};
 use dc_model::{JobUuid, SubtaskId};
 use dc_spool::checkpoint::{CHECKPOINT_SETS_MAX, CheckpointStore};
 use dc_spool::layout;

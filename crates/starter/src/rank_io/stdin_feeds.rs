@@ -5,8 +5,8 @@
 //! The number of bytes that a rank has read is tracked exactly, so that dcrun can pass the rest to the next reader.
 //! Only a rank that has read a lot gets read-ahead.
 
-use crate::attempt::table::AttemptKey;
-use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use crate::helper_events::{HelperEvent, HelperMailbox};
+use crate::table::AttemptKey;
 use dc_host::process::syscalls::bytes_readable;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};

@@ -1,10 +1,9 @@
 //! Checkpoint lookups in a helper thread, so that a hanging disk or the verification of a large checkpoint does not
 //! block the event loop. The thread starts with the first request.
 
-use super::safe_sets::SafeSetContribution;
-use crate::attempt::table::AttemptKey;
-use crate::launch::env::RestartCheckpoint;
-use crate::stdio::drains::OutputStoreError;
+use crate::checkpoint::RestartCheckpoint;
+use crate::helper_events::{HelperEvent, HelperMailbox};
+use crate::table::AttemptKey;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::{CheckpointChoice, CheckpointStore, SavedSet, ValidCheckpoint};
 use dc_spool::layout;
@@ -12,70 +11,9 @@ use dc_sys::files::{FileError, OpenDir};
 use dc_sys::mailbox::Mailbox;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
 
 /// The number of valid checkpoints that pruning keeps per subtask, whatever attempts wrote them.
 pub const CHECKPOINTS_KEPT: usize = 2;
-
-/// What a helper thread reports to the starter's event loop.
-#[derive(Debug)]
-pub enum HelperEvent {
-    /// The checkpoint from which an attempt restarts.
-    Picked {
-        key: AttemptKey,
-        /// `None`: the attempt starts from the beginning.
-        origin: Option<RestartCheckpoint>,
-    },
-    /// The sets of checkpoints from which a gang can continue, the newest first.
-    PickedSets(Vec<PickedCheckpointSet>),
-    /// This node's contribution to the agreement on the gang's safe checkpoint set.
-    SetPart {
-        attempt: Attempt,
-        part: SafeSetContribution,
-    },
-    LastCheckpoint {
-        key: AttemptKey,
-        checkpoint: Option<Restart>,
-        /// Time since the checkpoint was written.
-        age: Option<Duration>,
-    },
-    /// One of an attempt's streams is drained to its end.
-    Drained {
-        key: AttemptKey,
-        /// Why the output could not be stored completely.
-        failed: Option<OutputStoreError>,
-    },
-    Sampled(crate::usage::SampleResult),
-    Silence(crate::silence::SilenceEvent),
-    /// An attempt has read all the standard input it was given.
-    InputConsumed {
-        key: AttemptKey,
-        /// How many bytes the attempt has read.
-        at: u64,
-    },
-    /// The search for written files has ended.
-    WriteSearchDone {
-        writer: crate::footprint::Writer,
-        /// Identifies the search.
-        deadline: std::time::Instant,
-        footprint: dc_model::wire::FileFootprint,
-    },
-    /// The search for files that a running block has changed has ended.
-    BlockExamined {
-        key: AttemptKey,
-        has_changes: bool,
-    },
-    /// From the watcher of restart files whose first attempt is this one.
-    RestartFiles(AttemptKey, crate::restart_files::WatcherEvent),
-    /// A message for the user.
-    Notice(String),
-}
-
-/// A checkpoint set from which a gang can restart, with the checkpoint files of each of its attempts.
-pub type PickedCheckpointSet = (Restart, Vec<(AttemptKey, RestartCheckpoint)>);
-
-/// Carries events from helper threads to the event loop.
-pub type HelperMailbox = Mailbox<HelperEvent>;
 
 #[derive(Debug)]
 enum CheckpointQuery {

@@ -1,7 +1,7 @@
 //! Suspends the shells around a program that is signalled to save. If the program then exits, its script would take it
 //! for finished and run the next line.
 
-use crate::restart_files::files::writers;
+use crate::proc_stat;
 use dc_host::process::syscalls::signal_process;
 use dc_host::process::tree::TreeProcess;
 use nix::libc::{SIGCONT, SIGSTOP, SIGTERM};
@@ -52,7 +52,7 @@ impl HeldShells {
 
     /// A suspended shell reaps no children, so their status can be read.
     pub fn program_state(&self) -> ProgramState {
-        let statuses: Option<Vec<_>> = self.programs.iter().map(|pid| writers::wait_status(*pid)).collect();
+        let statuses: Option<Vec<_>> = self.programs.iter().map(|pid| proc_stat::wait_status(*pid)).collect();
         // A launcher passes on a rank's SIGKILL as an exit status.
         let is_killed = |status: &i32| status & 0x7f != 0 || status >> 8 == 128 + nix::libc::SIGKILL;
         match statuses {

@@ -1,8 +1,8 @@
 //! Stops plain ranks that load an MPI library after their start: each of them is then rank 0 of 1. Only the node's first
 //! attempt is checked, at growing intervals, so that many short subtasks cost nothing.
 
-use crate::attempt::table::{AttemptKey, AttemptTable};
 use crate::job::StarterJob;
+use crate::table::{AttemptKey, AttemptTable};
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
 use dc_host::sweep::kill_tree;
