@@ -1,7 +1,7 @@
 //! Moves a program's files out of its sight, under hidden names. Nothing here removes or overwrites a file of the
 //! program.
 
-use super::glob::{FileStamp, MatchedFile};
+use crate::restart_files::rules::matched_file::{FileStamp, MatchedFile};
 use dc_sys::files::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;

@@ -1,6 +1,6 @@
 //! Tells a file that is written anew, and gets longer each time, from one that is appended to: by its first bytes.
 
-use super::glob::{FileStamp, MatchedFile};
+use crate::restart_files::rules::matched_file::{FileStamp, MatchedFile};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;

@@ -1,14 +1,13 @@
 //! Patterns of restart files: the shell's wildcards, `{a,b}`, and the placeholders of output files.
 
 use super::is_name_of_dc;
-use crate::restart_files::rules::numbers;
+use crate::restart_files::rules::matched_file::{FileStamp, MatchedFile};
 use dc_model::Rank;
 use dc_model::syntax::pattern::FilePattern;
 use regex_lite::Regex;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The rank with which the pattern of an MPI job is expanded. Its digits then match any rank.
@@ -17,85 +16,6 @@ pub const ANY_RANK: Rank = Rank(u32::MAX - 6);
 const AFTER_NUMBER: char = '\u{e000}';
 const BEFORE_NUMBER: char = '\u{e001}';
 const ALTERNATIVES_MAX: usize = 64;
-
-/// What changes when a file is written or replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct FileStamp {
-    pub inode: u64,
-    pub len: u64,
-    pub modified_ns: i128,
-}
-
-impl From<&fs::Metadata> for FileStamp {
-    fn from(found: &fs::Metadata) -> Self {
-        let modified_ns = i128::from(found.mtime()) * 1_000_000_000 + i128::from(found.mtime_nsec());
-        Self { inode: found.ino(), len: found.len(), modified_ns }
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct MatchedFile {
-    /// Relative to the job's directory, unless the pattern is absolute.
-    pub path: String,
-    /// The name that the pattern matches: the file, or a directory above it.
-    pub matched: String,
-    /// The index of the pattern. A marker that only its own pattern matches has the index after the last.
-    pub pattern: usize,
-    /// The rank in the file's name, if the pattern has `%t`.
-    pub rank: Option<u32>,
-    /// What the wildcards and alternatives stand for, each after a slash.
-    pub variable_text: String,
-    /// Whether the pattern names this very file, without a wildcard. The user has then declared that it is no log.
-    pub is_named: bool,
-    /// Whether `--checkpoint-done` matches the file.
-    pub is_marker: bool,
-    /// The rank in a marker's name, if its pattern has `%t`.
-    pub marker_rank: Option<u32>,
-    /// Whether the file begins with other bytes than at the last listing, and so was not merely appended to.
-    pub has_new_start: bool,
-    /// A program may take an empty directory for its newest save, so it is listed. It is never stored.
-    pub is_empty_directory: bool,
-    pub stamp: FileStamp,
-}
-
-impl MatchedFile {
-    /// Whether this is the other file, or a copy of it that was put back.
-    pub fn is_same_version(&self, other: &Self) -> bool {
-        self.stamp.len == other.stamp.len && self.stamp.modified_ns == other.stamp.modified_ns
-    }
-
-    /// The first number in the path below the matching directory.
-    pub fn inner_number(&self) -> Option<&str> {
-        numbers::numbers(&self.path[self.matched.len()..]).first().copied()
-    }
-
-    /// The path up to the name that has the inner number.
-    pub fn numbered_entry(&self) -> Option<&str> {
-        let inner = &self.path[self.matched.len()..];
-        let first_digit = inner.find(|letter: char| letter.is_ascii_digit())?;
-        match inner[first_digit..].find('/') {
-            Some(slash) => Some(&self.path[..self.matched.len() + first_digit + slash]),
-            None => Some(&self.path),
-        }
-    }
-
-    pub fn has_entry_of(&self, forms: &BTreeSet<String>) -> bool {
-        match self.numbered_entry() {
-            Some(entry) => forms.contains(&numbers::form(entry)),
-            None => false,
-        }
-    }
-
-    /// The numbered entry, if it is a directory.
-    pub fn numbered_directory(&self) -> Option<&str> {
-        self.numbered_entry().filter(|entry| *entry != self.path || self.is_empty_directory)
-    }
-
-    /// Whether a wildcard stands for a number.
-    pub fn has_numbered_match(&self) -> bool {
-        self.variable_text.contains(|letter: char| letter.is_ascii_digit())
-    }
-}
 
 /// The patterns of a job, with their placeholders expanded.
 #[derive(Debug)]

@@ -2,9 +2,9 @@
 //! files were closed. It lies with the restart files, so it is there whenever they are, also after the loss of a
 //! node. docs/formats/spool-format.md has the layout.
 
-use super::glob::MatchedFile;
 use crate::restart_files::rules::claim::FileClaim;
 use crate::restart_files::rules::evidence::{Evidence, FileVersion};
+use crate::restart_files::rules::matched_file::MatchedFile;
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
 use dc_model::{JobUuid, SubtaskId};
 use dc_sys::files::{AtomicFile, FileError, FileOp, shared};

@@ -1,7 +1,7 @@
 //! Keeps a generation's files open while it is checked and copied. A program that replaces its file by a rename, faster
 //! than dc stores it, then leaves a whole copy behind the descriptor.
 
-use super::glob::{FileStamp, MatchedFile};
+use crate::restart_files::rules::matched_file::{FileStamp, MatchedFile};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;

@@ -3,7 +3,7 @@
 //! unequal patterns can match one name. The kernel releases those locks however the job ends. On a file system without
 //! locks no other job is ever found.
 
-use super::glob::MatchedFile;
+use crate::restart_files::rules::matched_file::MatchedFile;
 use crate::whole_file_lock::whole_file_lock;
 use dc_model::JobUuid;
 use dc_sys::files::shared;

@@ -3,9 +3,9 @@
 
 use super::completeness::{Defect, SaveComparison};
 use super::evidence::Evidence;
+use super::matched_file::MatchedFile;
 use super::numbers::form;
 use super::saves::{Generation, Save, SaveRules, find_saves, inner_step};
-use crate::restart_files::files::glob::MatchedFile;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;

@@ -1,9 +1,9 @@
 //! Tells which restart files are a job's own, for a program that is told the name of its file: on another job's file it
 //! would go on without an error, and give a wrong result. Jobs compare their claims through their notes. No I/O.
 
+use super::matched_file::MatchedFile;
 use super::numbers::form;
 use super::saves::{Generation, newest_time};
-use crate::restart_files::files::glob::MatchedFile;
 use std::collections::BTreeSet;
 
 /// In the notices that two jobs write files of the same patterns.

@@ -1,9 +1,9 @@
 //! Says what a save lacks, from one listing and the last whole save. No I/O and no clock, so that a restart on any node
 //! can ask it too.
 
+use super::matched_file::MatchedFile;
 use super::numbers::form;
 use super::saves::{Generation, Save, SaveRules, find_saves, inner_step, newest_time};
-use crate::restart_files::files::glob::MatchedFile;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why a restart does not get a save.

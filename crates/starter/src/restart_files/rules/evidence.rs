@@ -2,8 +2,8 @@
 //! length. No I/O.
 
 use super::completeness::SaveComparison;
+use super::matched_file::MatchedFile;
 use super::saves::{Generation, Save, SaveRules, newest_time};
-use crate::restart_files::files::glob::MatchedFile;
 use std::collections::BTreeSet;
 
 /// One version of a file.

@@ -1,6 +1,6 @@
 //! What repeated listings have shown of one restart file. No I/O. Times count from the start of the attempt.
 
-use crate::restart_files::files::glob::{FileStamp, MatchedFile};
+use super::matched_file::{FileStamp, MatchedFile};
 use std::time::Duration;
 
 /// How long a save without a marker must be unchanged before it counts as finished.

@@ -3,10 +3,10 @@
 
 use super::evidence::{Evidence, FileVersion};
 use super::file_history::{FileHistory, REST};
+use super::matched_file::{FileStamp, MatchedFile};
 use super::numbers::form;
 use super::progress::{ProgramExit, SAVES_WITHOUT_REST, SaveProgress, SaveRequest, WrittenFile};
 use super::saves::{Generation, Save, SaveRules, find_saves, newest_time};
-use crate::restart_files::files::glob::{FileStamp, MatchedFile};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -9,9 +9,11 @@ mod dates;
 pub(super) mod evidence;
 mod file_history;
 pub(super) mod generations;
+pub(super) mod matched_file;
 pub(super) mod numbers;
 pub(super) mod progress;
 pub(super) mod removal;
+pub(super) mod requests;
 pub(super) mod saves;
 mod stages;
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use super::completeness::{Defect, SaveComparison};
 use super::file_history::{FileHistory, REST};
+use super::matched_file::MatchedFile;
 use super::numbers::form;
 use super::saves::{Generation, Save, SaveRules};
-use crate::restart_files::files::glob::MatchedFile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

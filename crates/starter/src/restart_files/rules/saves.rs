@@ -2,9 +2,9 @@
 
 use super::dates::Date;
 use super::file_history::REST;
+use super::matched_file::MatchedFile;
 use super::numbers::{self, form};
 use super::stages::forms_of_earlier_stages;
-use crate::restart_files::files::glob::MatchedFile;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Tells the stages of a job apart, such as `pretrain/ck-5` and a later `finetune/ck-2`. Their steps begin anew, so
 //! equal numbers do not make their files one save. No I/O.
 
+use super::matched_file::MatchedFile;
 use super::numbers::form;
-use crate::restart_files::files::glob::MatchedFile;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The numbered files whose names have one form.

@@ -1,7 +1,8 @@
 //! A directory in memory, for the tests of the modules without I/O.
 
+use super::matched_file::{FileStamp, MatchedFile};
 use super::saves::SaveRules;
-use crate::restart_files::files::glob::{ANY_RANK, FilePatterns, FileStamp, MatchedFile};
+use crate::restart_files::files::glob::{ANY_RANK, FilePatterns};
 use std::collections::BTreeMap;
 
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use super::WatcherSetup;
 use super::tmpdir_files::{TmpdirFiles, is_tmpdir_path};
 use crate::helper_events::StartPoint;
 use crate::restart_files::files::aside::{MoveError, MovedFiles};
-use crate::restart_files::files::glob::{FilePatterns, FileStamp, MatchedFile};
+use crate::restart_files::files::glob::FilePatterns;
 use crate::restart_files::files::note::{NOTE_PREFIX, NoteFile};
 use crate::restart_files::files::writers::WriterSearch;
 use crate::restart_files::rules::choice::{
@@ -13,6 +13,7 @@ use crate::restart_files::rules::choice::{
 use crate::restart_files::rules::claim::{FileClaim, SHARED_NOTICE};
 use crate::restart_files::rules::completeness::Defect;
 use crate::restart_files::rules::evidence::Evidence;
+use crate::restart_files::rules::matched_file::{FileStamp, MatchedFile};
 use crate::restart_files::rules::saves::{Generation, SaveRules};
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER};
 use dc_spool::checkpoint::{CheckpointError, CheckpointReader, StoredFile, StoredGeneration, StoredLink};

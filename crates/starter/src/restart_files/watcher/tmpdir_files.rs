@@ -4,9 +4,10 @@
 use super::WatcherSetup;
 use super::restore::RestoreError;
 use crate::restart_files::files::aside::MovedFiles;
-use crate::restart_files::files::glob::{FilePatterns, MatchedFile};
+use crate::restart_files::files::glob::FilePatterns;
 use crate::restart_files::files::is_name_of_dc;
 use crate::restart_files::files::writers::WriterSearch;
+use crate::restart_files::rules::matched_file::MatchedFile;
 use dc_spool::checkpoint::{CheckpointReader, StoredFile, StoredLink};
 use dc_spool::layout::LOCK_FILE;
 use dc_sys::files::escaped;

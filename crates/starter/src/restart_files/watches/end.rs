@@ -1,9 +1,10 @@
 //! Tells the watcher how its attempts have ended, and completes their reports once it has stored the last generation.
 
-use super::{RestartFileWatch, RestartFileWatches, asks_to_terminate};
+use super::{RestartFileWatch, RestartFileWatches};
 use crate::control::socket::ControlSocket;
 use crate::job::StarterJob;
 use crate::restart_files::rules::progress::ProgramExit;
+use crate::restart_files::rules::requests::asks_to_terminate;
 use crate::restart_files::watcher::attempt_link::{RankEnd, ToWatcher};
 use crate::restart_files::watcher::restart_test::TestStage;
 use crate::restart_files::watcher::restore::BEGINS_AGAIN_NOTICE;

@@ -12,28 +12,21 @@ pub use saving::pass_on_request_of_script;
 use crate::control::socket::ControlSocket;
 use crate::helper_events::{StartPoint, TestOrder, WatcherEvent};
 use crate::job::StarterJob;
+use crate::restart_files::rules::requests::{JUST_SAVED, asks_to_terminate, exit_time_after_save};
 use crate::restart_files::watcher::attempt_link::{RankEnd, ToWatcher};
 use crate::restart_files::watcher::restart_test::{TEST_NOTICE, TestStage};
 use crate::restart_files::watcher::restore::{self, BEGINS_AGAIN_NOTICE};
 use crate::table::{AttemptKey, AttemptTable};
-use dc_model::job::{RestartFileOptions, SaveMethod};
+use dc_model::job::RestartFileOptions;
 use dc_model::{Rank, exit};
-use nix::libc::{SIGINT, SIGTERM};
 use nix::unistd::Pid;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant, SystemTime};
 
-/// A program that has saved on request is not asked again for so long, and gets at least so long to exit.
-const JUST_SAVED: Duration = Duration::from_secs(2);
 /// No program takes longer than this to stop on request.
 const SLOWEST_EXIT: Duration = Duration::from_secs(600);
-
-/// A program that exits within this time of saving on request has stopped because of the request.
-pub fn exit_time_after_save(grace: Duration) -> Duration {
-    JUST_SAVED.max(grace / 2)
-}
 
 /// One attempt, or the ranks of a gang on this node.
 #[derive(Default, Debug)]
@@ -182,11 +175,6 @@ impl RestartFileWatch {
             self.input.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
         Some(restore::shell_command(options.restart_command.as_ref()?, name, &input.unwrap_or_default()))
     }
-}
-
-/// Whether the request to save is a signal that ends a program.
-pub fn asks_to_terminate(options: &RestartFileOptions) -> bool {
-    matches!(options.save_by, Some(SaveMethod::Signal(signal)) if [SIGTERM, SIGINT].contains(&signal.into()))
 }
 
 /// What the event loop has to do after an event of a watcher.

@@ -1,7 +1,7 @@
 //! Asks programs to save, and holds back their stop signal until they have.
 
+use super::RestartFileWatches;
 use super::start::{SHELL, shell_args};
-use super::{RestartFileWatches, asks_to_terminate};
 use crate::attempt::outcome::exit_outcome;
 use crate::attempt::processes::ProcessFinder;
 use crate::attempt::stop_plan::{ProcessStopAction, StopPlan};
@@ -9,6 +9,7 @@ use crate::control::socket::ControlSocket;
 use crate::held_shells::HeldShells;
 use crate::job::StarterJob;
 use crate::launch::env::SAVE_SIGNAL_VAR;
+use crate::restart_files::rules::requests::asks_to_terminate;
 use crate::restart_files::watcher::attempt_link::ToWatcher;
 use crate::table::state_machine::AttemptState;
 use crate::table::{AttemptKey, AttemptTable};
