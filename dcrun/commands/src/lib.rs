@@ -79,7 +79,7 @@ impl SchedulerArgs {
         if let Some(target) = self.find_scheduler_target(&user_dirs)? {
             return Ok(Some(target));
         }
-        let socket = dcrun_run::backend::cluster::socket_of_allocation();
+        let socket = dcrun_run::scheduler::socket_of_allocation();
         let sched = socket.map_err(|error| ClusterError::Hosts(error.to_string()))?;
         Self { sched, ..*self }.find_scheduler_target(&user_dirs)
     }

@@ -3,6 +3,8 @@
 pub mod container;
 mod cost;
 mod hosts;
+pub mod map;
+pub mod mpiexec;
 pub mod restart_files;
 pub mod stall;
 
@@ -87,7 +89,7 @@ pub struct DcrunArgs {
     pub commands: Option<PathBuf>,
 
     #[command(flatten)]
-    pub map_options: super::map::MapOptions,
+    pub map_options: map::MapOptions,
 
     /// Give the lines of a file to workers that answer each with a line; - is standard input
     #[arg(long, value_name = "FILE", help_heading = "Work")]
@@ -487,11 +489,11 @@ pub struct DcrunArgs {
     pub given: Vec<String>,
 
     #[arg(skip)]
-    pub mpiexec: super::mpiexec::MpiexecArgs,
+    pub mpiexec: mpiexec::MpiexecArgs,
 }
 
 impl DcrunArgs {
-    /// Parses a command line that [`crate::launcher_options::translate_options`] has translated.
+    /// Parses a command line that `translate_options` has translated.
     ///
     /// # Errors
     /// clap's parse errors, which include requests for help and version.

@@ -1,12 +1,14 @@
 //! The dcrun options that print information and run no job: `--plan`, `--report`, `--list` and `--mpi=list`.
 
 use super::backend::cluster;
-use super::prepare::{ClusterOffer, JobSetupError, LocalMachine, ProcessEnv};
+use super::prepare::{ClusterOffer, JobSetupError, LocalMachine};
 use super::request::{RunOptions, SchedulerChoice, Verbosity};
-use super::ui::{console, show};
+use super::ui::show;
 use super::{cli, export, history, own_descriptor, prepare, request, slurm_job};
+use crate::console;
 use crate::error::DcrunError;
 use crate::messages;
+use crate::process_env::ProcessEnv;
 use dc_model::exit;
 use std::ffi::OsStr;
 use std::io::{BufWriter, Write};
@@ -70,7 +72,7 @@ fn find_cluster_offer(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Option<(ClusterOffer, bool)> {
-    let target = cluster::find_scheduler(sched, at).map_err(DcrunError::from);
+    let target = crate::scheduler::find_scheduler(sched, at).map_err(DcrunError::from);
     let ask = |target| {
         cluster::query_cluster_offer(&target, job, run_options).map(|offer| (offer, target.is_private))
     };

@@ -1,13 +1,20 @@
 //! `dcrun --report`: from a job's directory, from the history that a scheduler keeps, or as its dcrun has saved it.
 
-use super::history::{self, LoggedJob, SavedReport};
-use super::prepare::{self, JobSetupError, ProcessEnv};
+use super::history;
+use super::history::LoggedJob;
+use super::prepare::JobSetupError;
 use super::request::SchedulerChoice;
-use super::ui::events::{self, JsonEvent};
 use super::ui::show::report as show;
 use crate::error::DcrunError;
+use crate::events;
+use crate::events::JsonEvent;
+use crate::history::past_runs::read_job_report_data;
 use crate::job_description::JobDescription;
+use crate::measured_run::MeasuredRun;
 use crate::naming::{self, IdentifiedJob, JobPlace, JobResolver, NamedJob, NamingError, Purpose};
+use crate::process_env::ProcessEnv;
+use crate::ui::show::report::FormattedReport;
+use dc_client::history::state_directory;
 use dc_client::job_history::RecordedJob;
 use dc_client::local_usage::UsageFile;
 use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunProgress, JobRunReport};
@@ -18,90 +25,11 @@ use dc_model::cluster::query::history::JobHistory;
 use dc_model::job::JobRecord;
 use dc_model::syntax::escape::escape_controls;
 use dc_model::{JobEndState, JobId, Record};
+use dc_spool::spool::SpoolError;
 use std::path::Path;
 
-const ADVICE_PREFIX: &str = "next time ask for ";
 /// How many earlier runs of a resumed job a report asks the scheduler for.
 const EARLIER_RUNS_MAX: usize = 100;
-
-/// A job's report in both forms.
-pub(crate) struct FormattedReport {
-    pub lines: Vec<String>,
-    pub json_line: Vec<u8>,
-}
-
-impl FormattedReport {
-    /// The report of a run of dcrun. `node_name` names a cluster's node.
-    #[must_use]
-    pub(crate) fn of_run(
-        record: &JobRecord,
-        report: &JobRunReport,
-        usage: Option<&MeasuredRun>,
-        node_name: &dyn Fn(u32) -> String,
-    ) -> Self {
-        let mut lines = vec![show::job_status_line(&report.progress)];
-        lines.extend(show::failure_lines(&record.subtasks, report));
-        if crate::ui::show::failure::is_plain_job(record) {
-            lines.extend(show::plain_report_lines(&record.subtasks, report));
-        } else {
-            lines.extend(show::report_lines(&record.subtasks, report, node_name));
-        }
-        lines.extend(show::balancing_advice(record, report));
-        lines.extend(usage.iter().flat_map(|it| it.lines()));
-        Self {
-            lines,
-            json_line: events::encode_json_line(&show::report_event(&record.subtasks, report, usage), None),
-        }
-    }
-
-    /// Adds the description: before the advice, which stays the last line, and as the field `job` of the event.
-    fn with_description(mut self, description: &JobDescription) -> Self {
-        let advice = self.lines.pop_if(|line| line.starts_with(ADVICE_PREFIX));
-        self.lines.extend(description.lines());
-        self.lines.extend(advice);
-        // A saved event exists only as JSON text, so the field is appended to that text.
-        if let Some(fields) = self.json_line.strip_suffix(b"}\n") {
-            self.json_line = [fields, format!(",\"job\":{}}}\n", description.to_json()).as_bytes()].concat();
-        }
-        self
-    }
-}
-
-/// A job's usage, and what follows for its next request.
-#[derive(Clone, PartialEq, Eq, Default, Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) struct MeasuredRun {
-    #[serde(flatten)]
-    pub efficiency: JobEfficiency,
-    pub advice: Vec<String>,
-}
-
-impl MeasuredRun {
-    /// `state` is `None` for a job that has not ended.
-    #[must_use]
-    pub(crate) fn new(efficiency: JobEfficiency, state: Option<JobEndState>) -> Self {
-        Self { advice: state.map(|state| efficiency.advice(state)).unwrap_or_default(), efficiency }
-    }
-
-    #[must_use]
-    pub(crate) fn lines(&self) -> Vec<String> {
-        let mut lines = self.efficiency.usage_lines();
-        for advice in self.advice.iter().filter(|advice| advice.contains(' ')) {
-            lines.push(format!("it needs {advice}"));
-        }
-        let options = self.advised_options();
-        if !options.is_empty() {
-            lines.push(format!("{ADVICE_PREFIX}{options}"));
-        }
-        lines
-    }
-
-    /// The advice as options that can be pasted, without the words that explain them.
-    #[must_use]
-    pub(crate) fn advised_options(&self) -> String {
-        let first_words = self.advice.iter().filter_map(|advice| advice.split(' ').next());
-        Vec::from_iter(first_words.filter(|word| word.starts_with("--"))).join(" ")
-    }
-}
 
 /// `named` is by default the latest job that was started here.
 pub(crate) fn find_report(
@@ -243,18 +171,17 @@ fn efficiency_of_all_runs(
     Ok(efficiency)
 }
 
-impl From<SavedReport> for FormattedReport {
-    fn from(SavedReport { lines, json_line, .. }: SavedReport) -> Self {
-        Self { lines, json_line: json_line.into_bytes() }
-    }
-}
-
 fn report_of_directory(
     spool: &Path,
     logged: Option<&LoggedJob>,
     at: &ProcessEnv,
 ) -> Result<FormattedReport, DcrunError> {
-    let (record, account, is_running) = prepare::read_job_report_data(spool, at)?;
+    let (record, account, is_running) = read_job_report_data(spool, at).map_err(|error| match error {
+        SpoolError::File(error) if error.is_not_found() => {
+            JobSetupError::NoJobToReport { dir: at.cwd.join(spool) }
+        }
+        error => error.into(),
+    })?;
     let running_usage = if is_running { usage_of_running_job(&record, at) } else { None };
     let Some(mut report) = account.report() else {
         if account.is_from_unmeasured_run() && !is_running {
@@ -278,7 +205,7 @@ fn report_of_directory(
 
 /// What the dcrun of a job on this machine has measured so far.
 fn usage_of_running_job(record: &JobRecord, at: &ProcessEnv) -> Option<MeasuredRun> {
-    let state = prepare::state_directory(|name| at.var(name).map(ToOwned::to_owned))?;
+    let state = state_directory(|name| at.var(name).map(ToOwned::to_owned))?;
     let usage = UsageFile::new(&state, &record.uuid.to_string()).read()?;
     Some(MeasuredRun::new(usage.efficiency, None))
 }

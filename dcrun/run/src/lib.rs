@@ -5,17 +5,23 @@ mod abort;
 mod arrays;
 pub mod backend;
 pub mod cli;
+pub mod console;
 pub mod error;
 pub mod event_loop;
+mod events;
+pub mod exit_status;
 mod export;
 pub mod history;
+mod hostfile;
 mod input;
 mod inspect;
 mod items;
 mod job_description;
 mod job_report;
+mod kernel;
 pub mod launcher_options;
 pub mod map;
+mod measured_run;
 mod merge;
 pub mod messages;
 mod mpiexec;
@@ -24,37 +30,43 @@ pub mod naming;
 mod notify;
 mod own_descriptor;
 mod parent;
+mod picture;
 pub mod prepare;
+pub mod process_env;
 pub mod pty;
 pub mod recipe;
 pub mod request;
 pub mod rerun;
+pub mod rerun_store;
 pub mod reuse;
+pub mod scheduler;
 pub mod script_step;
 pub mod signals;
 mod slurm_job;
+mod starter;
 mod trace;
-pub mod ui;
+mod ui;
 mod usage_recorder;
 mod web;
 pub mod x11;
 
 use clap::CommandFactory;
 use cli::DcrunArgs;
+use console::EventSink;
 use dc_cli::CliError;
 use dc_model::exit;
 use error::DcrunError;
-use event_loop::DcrunSession;
+use event_loop::{DcrunSession, open_event_stream};
 use named_task::ResumedJob;
-use prepare::{JobSetupError, LocalMachine, ProcessEnv, ResumeOutcome, ResumeOverrides};
-use request::{DcrunRequest, DcrunTask, RequestError, RunOptions, SchedulerChoice, Verbosity};
+use prepare::{JobSetupError, LocalMachine, ResumeOutcome, ResumeOverrides};
+use process_env::ProcessEnv;
+use request::{DcrunRequest, DcrunTask, MpmdError, RequestError, RunOptions, SchedulerChoice, Verbosity};
 use script_step::ScriptStep;
 use script_step::skip::{self, SkipDecision};
 use signals::SignalReceiver;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Instant;
-use ui::console::{EventFile, EventSink};
 
 /// The function that runs `dcrun --overlap` and returns its exit status. That option works on a running job, as the
 /// queue commands do.
@@ -67,13 +79,15 @@ pub fn main(overlap: OverlapHandler) -> ExitCode {
     pty::restore_terminal();
     let status = match ended {
         Ok(status) => status,
-        Err(DcrunError::Usage(error)) => print_usage_error(&error, &std::env::args_os().collect::<Vec<_>>()),
+        Err(DcrunError::Usage(error) | DcrunError::Setup(JobSetupError::Mpmd(MpmdError::Usage(error)))) => {
+            print_usage_error(&error, &std::env::args_os().collect::<Vec<_>>())
+        }
         Err(error) => {
             messages::print_message(&error.to_string());
-            error::map_exit_status(error.exit_status())
+            exit_status::map_exit_status(error.exit_status())
         }
     };
-    backend::cluster::leave_allocation();
+    scheduler::allocation::leave_allocation();
     // `exit` runs no destructors: waiting threads and open files end with the process.
     std::process::exit(i32::from(status));
 }
@@ -88,14 +102,14 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         LocalMachine::start_discovery(source, prepare::cache_directory(|name| std::env::var_os(name)))?;
 
     let args: Vec<_> = std::env::args_os().collect();
-    let mut cli = match &mut at {
-        Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => {
+    let (mut cli, rank_map) = match &mut at {
+        Ok(at) if cli::mpiexec::is_invoked_as_mpiexec(&args) => {
             mpiexec::parse_mpiexec_args(args, at, &mut machine)?
         }
         _ => {
             let command = <DcrunArgs as clap::CommandFactory>::command();
             let args = launcher_options::translate_options_with(&command, args, |_, _| Ok(false))?;
-            DcrunArgs::parse_args(command, args)?
+            (DcrunArgs::parse_args(command, args)?, None)
         }
     };
     if let Some(word) = cli.rerun.take() {
@@ -122,15 +136,16 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     }
     let mut cli = pty::expand_pty_option(cli)?;
     trace::init_logging_from_env();
-    let at = backend::cluster::without_pbs_threads(at?);
+    let at = scheduler::pbs::without_pbs_threads(at?);
     if let Some(list) = &cli.dependency {
         let sched = request::parse_scheduler_choice(&cli)?;
         cli.dependency =
             Some(naming::with_job_numbers(list, || naming::JobResolver::for_dcrun(&sched, &at))?);
     }
     let kernel_to_skip = if cli.skip_if_done { Some(cli.kernel.clone()) } else { None };
-    let DcrunRequest { run_options, sched, mut task } =
-        DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR_VAR))?;
+    let DcrunRequest { mut run_options, sched, mut task } =
+        DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(exit_status::EXIT_ERROR_VAR))?;
+    run_options.rank_map = rank_map;
     let is_plan = matches!(task, DcrunTask::Plan { .. });
     if let DcrunTask::Plan { job, .. } | DcrunTask::Run { job, .. } = &mut task {
         prepare::find_mpmd_programs(job, &at, is_plan)?;
@@ -212,12 +227,10 @@ fn run_task(
     };
     match task {
         DcrunTask::Run { mut job, spool } => {
-            if let Some(target) =
-                backend::cluster::find_scheduler_for_job(&job, sched, &session.run_options, at)?
-            {
+            if let Some(target) = scheduler::find_scheduler_for_job(&job, sched, &session.run_options, at)? {
                 return backend::cluster::submit(session, target, &job, spool.as_deref(), step);
             }
-            request::adapt_to_single_machine(&mut job, &history::local_host_name())?;
+            request::adapt_to_single_machine(&mut job, &process_env::local_host_name())?;
             let mut session = prepare_local_session(session, machine)?;
             if session.run_options.may_use_idle_cores {
                 prepare::share_idle_cores(&mut job, at, machine)?;
@@ -254,11 +267,8 @@ fn run_task(
             let is_anywhere = session.run_options.continues
                 || items::is_items_job(&at.cwd.join(&spool))
                 || map::inputs::is_marked_as_shared(&at.cwd.join(&spool));
-            let find = if is_anywhere {
-                backend::cluster::find_scheduler
-            } else {
-                backend::cluster::find_scheduler_for_resume
-            };
+            let find =
+                if is_anywhere { scheduler::find_scheduler } else { scheduler::find_scheduler_for_resume };
             if let Some(target) = find(sched, at)? {
                 return backend::cluster::resume_directory(
                     session,
@@ -273,7 +283,9 @@ fn run_task(
                 ResumeOutcome::Ready(ready) => {
                     backend::local::run_local_job(open_event_stream(session)?, ready)
                 }
-                ResumeOutcome::Succeeded { name } => Ok(print_already_succeeded(&name, &session.run_options)),
+                ResumeOutcome::Succeeded { name } => {
+                    Ok(backend::print_already_succeeded(&name, &session.run_options))
+                }
             }
         }
         DcrunTask::ResumeJob { id, force, merges, detach } => {
@@ -356,7 +368,7 @@ fn prepare_local_session<'a>(
 
 /// The definition of the command that this process was started as, for help and completion.
 pub fn command_definition(args: &[OsString]) -> clap::Command {
-    if mpiexec::is_invoked_as_mpiexec(args) { mpiexec::command() } else { DcrunArgs::command() }
+    if cli::mpiexec::is_invoked_as_mpiexec(args) { mpiexec::command() } else { DcrunArgs::command() }
 }
 
 /// Prints the help, the version or the mistake that `error` stands for, and returns the exit status.
@@ -366,24 +378,9 @@ fn print_usage_error(error: &clap::Error, args: &[OsString]) -> u8 {
         Err(CliError::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => exit::BROKEN_PIPE,
         Err(error) => {
             messages::print_message(&error.to_string());
-            error::map_exit_status(exit::DC_ERROR)
+            exit_status::map_exit_status(exit::DC_ERROR)
         }
     }
-}
-
-/// Opens the `--json` event stream. That empties its file, so the job's files must have been checked.
-fn open_event_stream(session: DcrunSession<'_>) -> Result<DcrunSession<'_>, JobSetupError> {
-    let events = match &session.run_options.json {
-        None => return Ok(session),
-        Some(None) => EventSink::Stderr,
-        Some(Some(file)) => {
-            let path = session.at.cwd.join(file);
-            EventSink::File(
-                EventFile::create(path.clone()).map_err(|source| JobSetupError::Events { path, source })?,
-            )
-        }
-    };
-    Ok(DcrunSession { events, ..session })
 }
 
 /// With `--continue`, turns the error "the job is still running" into the exit status `ALREADY_RUNNING`.
@@ -395,11 +392,4 @@ fn map_already_running(error: DcrunError, continues: bool) -> Result<u8, DcrunEr
         }
         _ => Err(error),
     }
-}
-
-fn print_already_succeeded(name: &str, run_options: &RunOptions) -> u8 {
-    if run_options.verbosity > Verbosity::Quiet {
-        messages::print_message(&format!("{name} has succeeded already: there is nothing to resume"));
-    }
-    exit::OK
 }

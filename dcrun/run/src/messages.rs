@@ -1,7 +1,7 @@
 //! Formats and prints dcrun's messages: each line is prefixed, and control characters are escaped.
 
-use crate::ui::events;
-use crate::ui::events::JsonEvent;
+use crate::events;
+use crate::events::JsonEvent;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io::Write;
 use std::os::fd::AsFd;

@@ -3,7 +3,7 @@
 use crate::history::{self, LoggedJob};
 use crate::messages::print_message;
 use crate::naming::{JobPlace, JobResolver, NamedJob, NamingError, Purpose, ScheduledJob};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::SchedulerChoice;
 use dc_client::SchedulerTarget;
 use dc_client::history::latest_resumable_job;

@@ -8,14 +8,17 @@ pub(crate) mod skip;
 mod slurm_record;
 pub(crate) mod tmpdir;
 
-use crate::prepare::{ProcessEnv, recipe_options, state_directory};
+use crate::process_env::ProcessEnv;
+use crate::recipe::load::recipe_options;
 use crate::request::{NewJobRequest, SubtaskSource};
+use crate::reuse::file_fingerprint;
+use dc_client::history::state_directory;
 use dc_model::JobUuid;
 use dc_model::cluster::JobRow;
 use dc_model::exit;
 use dc_model::job::StdinOption;
 use dc_sys::files::OpenDir;
-use dc_sys::hash::{hash64, identify_file};
+use dc_sys::hash::hash64;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -24,8 +27,6 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use tmpdir::without_tmpdir_name;
 
-/// A larger input is known by its size and its time, not by its content.
-const HASHED_INPUT_BYTES_MAX: u64 = 16 << 20;
 /// The line that a step appends to the script's log at its end.
 const ENDED_LINE: &str = "ended";
 /// The bits of a UUID's second word that count the steps which had ended before.
@@ -207,15 +208,6 @@ fn hash_variables(at: &ProcessEnv) -> Vec<u64> {
         .collect();
     hashes.sort_unstable();
     hashes
-}
-
-/// What shows a change of a regular file; `None` for anything else.
-pub(crate) fn file_fingerprint(path: &Path) -> Option<String> {
-    let found = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
-    match found.len() {
-        0..=HASHED_INPUT_BYTES_MAX => Some(identify_file(path).ok()?.hash.to_string()),
-        len => Some(format!("{len} {:?}", found.modified().ok()?)),
-    }
 }
 
 /// The state of each file that the command line declares, and of standard input. `None` if one is a pipe.

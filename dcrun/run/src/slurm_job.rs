@@ -1,7 +1,6 @@
-//! The Slurm job that dcrun runs in: remaining time, memory and requeue. A dc job script also has Slurm's variables,
+//! The Slurm job that dcrun runs in: its nodes, remaining time and memory. A dc job script also has Slurm's variables,
 //! but does not count as a Slurm job.
 
-use crate::messages;
 use dc_cli::slurm::{is_in_dc_job, real_command};
 use std::env;
 use std::process::Stdio;
@@ -66,22 +65,4 @@ pub(crate) fn query_time_left() -> Option<Duration> {
         Some(left) => dc_model::syntax::timespec::parse_squeue_time_left(&left),
         None => time_left_from_env(),
     }
-}
-
-/// Asks Slurm to requeue the batch job, whose script then resumes the job (`--continue`). Slurm ends this process soon
-/// after. Does nothing outside a Slurm job.
-pub(crate) fn requeue_batch_job() {
-    let Some(job) = dc_cli::slurm::own_slurm_job().filter(|_| !is_in_dc_job()) else { return };
-    super::backend::cluster::leave_allocation();
-    // A job that was cancelled meanwhile ends here.
-    crate::signals::with_signals_unblocked(|| ());
-    let error = match real_command("scontrol").arg("requeue").arg(&job).output() {
-        Ok(done) if done.status.success() => return,
-        Ok(done) => String::from_utf8_lossy(&done.stderr).trim().escape_debug().to_string(),
-        Err(error) => error.to_string(),
-    };
-    messages::print_message(&format!(
-        "Slurm has not queued job {} again: scontrol: {error}; submit its script again to go on",
-        job.escape_debug()
-    ));
 }

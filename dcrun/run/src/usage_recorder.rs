@@ -1,7 +1,8 @@
 //! Keeps the usage of a job on this machine for dcweb. Errors are ignored, as those of the job log are.
 
-use super::job_report::MeasuredRun;
-use super::prepare::{ProcessEnv, state_directory};
+use crate::measured_run::MeasuredRun;
+use crate::process_env::ProcessEnv;
+use dc_client::history::state_directory;
 use dc_client::local_usage::{LocalJobUsage, UsageFile};
 use dc_client::report::JobEfficiency;
 use dc_job::job::Job;

@@ -25,7 +25,7 @@ use dcrun_commands::batch::request::BatchRequest;
 use dcrun_commands::batch::script::BatchScript;
 use dcrun_commands::batch::tmp_disk;
 use dcrun_commands::{SchedulerArgs, filter};
-use dcrun_run::prepare::ProcessEnv;
+use dcrun_run::process_env::ProcessEnv;
 use dcrun_run::signals::{SignalReceiver, with_signals_unblocked};
 use nix::libc::{SIGTERM, SIGURG, SIGWINCH};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

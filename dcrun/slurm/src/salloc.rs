@@ -15,7 +15,7 @@ use dc_model::{Outcome, exit};
 use dc_sys::files::escaped;
 use dc_sys::mailbox::mailbox_poll_timeout;
 use dcrun_commands::batch::options::BatchOptions;
-use dcrun_run::prepare::ProcessEnv;
+use dcrun_run::process_env::ProcessEnv;
 use dcrun_run::signals::SignalReceiver;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{Signal, kill};

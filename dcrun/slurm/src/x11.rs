@@ -4,7 +4,7 @@ use super::sbatch::{bad_option_error, slurm_error};
 use clap::ArgMatches;
 use dc_cli::CliError;
 use dcrun_run::messages::print_message;
-use dcrun_run::prepare::ProcessEnv;
+use dcrun_run::process_env::ProcessEnv;
 use dcrun_run::x11::{UserDisplay, X11Forwarding};
 use std::ffi::OsString;
 

@@ -85,7 +85,7 @@ fn parse_output_option(option: &str, given: &str, is_array: bool) -> Result<Outp
 /// Returns this process's environment, plus the variables that a login would set: cron sets few of them.
 pub fn login_environment() -> Vec<(OsString, OsString)> {
     let mut vars: BTreeMap<OsString, OsString> = std::env::vars_os().collect();
-    vars.remove(std::ffi::OsStr::new(dcrun_run::rerun::ORDER_VARIABLE));
+    vars.remove(std::ffi::OsStr::new(dcrun_run::process_env::ORDER_VARIABLE));
     if let Ok(Some(user)) = User::from_uid(getuid()) {
         let name = OsString::from(user.name);
         for (variable, value) in [("HOME", user.dir.into()), ("USER", name.clone()), ("LOGNAME", name)] {

@@ -7,7 +7,8 @@ use crate::CliError;
 use dc_model::job::{Array, JobRecord, JobSubtasks, OutputOpenMode};
 use dc_model::syntax::pattern::FilePattern;
 use dc_sys::hash::{identify_bytes, identify_file};
-use dcrun_run::rerun::{Recording, RerunOptions, RerunOrder, row_key};
+use dcrun_run::rerun::{Recording, RerunOrder, row_key};
+use dcrun_run::rerun_store::RerunOptions;
 use dcrun_run::reuse::note_sources;
 use std::path::Path;
 

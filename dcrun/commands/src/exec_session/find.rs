@@ -14,7 +14,7 @@ use dc_model::syntax::shell::quoted;
 use dc_model::{JobUuid, SubtaskId};
 use dcrun_run::history;
 use dcrun_run::naming::{NamedJob, Purpose};
-use dcrun_run::prepare::ProcessEnv;
+use dcrun_run::process_env::ProcessEnv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -67,7 +67,7 @@ fn find_job_by_uuid(
     Ok(vec![ExecTargetJob {
         uuid,
         title,
-        hosts: vec![ExecTargetHost { name: history::local_host_name(), node: None }],
+        hosts: vec![ExecTargetHost { name: dcrun_run::process_env::local_host_name(), node: None }],
         tasks: None,
     }])
 }
@@ -87,7 +87,7 @@ pub(crate) fn private_schedulers() -> Vec<SchedulerTarget> {
 fn with_private_scheduler_key(target: SchedulerTarget) -> SchedulerTarget {
     let socket = PathBuf::from(target.display_address());
     let has_key = socket.is_absolute() && socket.with_file_name("client/key").exists();
-    if has_key { dcrun_run::backend::cluster::mark_target_private(target, &socket) } else { target }
+    if has_key { dcrun_run::scheduler::mark_target_private(target, &socket) } else { target }
 }
 
 fn find_job_at_schedulers(

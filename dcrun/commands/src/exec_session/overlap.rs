@@ -11,7 +11,7 @@ use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::pipe::{PipeReadEnd, PipeWriteEnd};
 use dcrun_run::cli::DcrunArgs;
 use dcrun_run::signals::SignalReceiver;
-use dcrun_run::{error, messages, pty, signals};
+use dcrun_run::{exit_status, messages, pty, signals};
 use nix::errno::Errno;
 use nix::poll::PollFlags;
 use nix::sys::signal::Signal;
@@ -25,7 +25,7 @@ pub fn run(cli: DcrunArgs, signals: &SignalReceiver) -> u8 {
     try_run_overlap(cli, signals).unwrap_or_else(|failed| {
         pty::restore_terminal();
         failed.to_string().lines().for_each(messages::print_message);
-        error::map_exit_status(exit::DC_ERROR)
+        exit_status::map_exit_status(exit::DC_ERROR)
     })
 }
 

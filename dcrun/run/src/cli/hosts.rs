@@ -1,6 +1,6 @@
 //! Options for a run over several hosts that have no scheduler.
 
-use crate::backend::cluster::hostfile::ParsedHostfile;
+use crate::hostfile::ParsedHostfile;
 use clap::Args;
 use std::path::PathBuf;
 

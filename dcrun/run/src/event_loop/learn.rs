@@ -2,10 +2,10 @@
 //! status.
 
 use super::{Backend, RunLoop};
+use crate::events::JsonEvent;
 use crate::prepare::JobSetupError;
 use crate::prepare::learned::{LearnedSplitAdvice, SlowNode, TimingSaveOutcome};
 use crate::signals::with_signals_unblocked;
-use crate::ui::events::JsonEvent;
 use crate::ui::reporter::Reporter;
 use crate::ui::show;
 use dc_model::exit;

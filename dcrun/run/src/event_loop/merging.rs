@@ -30,7 +30,7 @@ impl<B: Backend> RunLoop<B> {
         parts.retain(|part| part.subtask.0 >= record.options.second_stage.unwrap_or(0));
         let job = record.uuid;
         let sheet = table_for_job(record, entries);
-        let sweep = crate::rerun::SweepResults::of_job(record, entries);
+        let sweep = crate::rerun_store::SweepResults::of_job(record, entries);
         let blocks = record.first_program_subtask_count();
         let command_context = reporter.merge_command_context(&self.hello, files_max);
         let stopper = reporter.merge_stopper.clone();
@@ -86,7 +86,7 @@ impl<B: Backend> RunLoop<B> {
             // The job keeps waiting for a dcrun that can merge it.
             MergeOutcome::Ended(Err(failed), _) if is_watcher_local_failure(reporter, &failed) => {
                 let status =
-                    if crate::ui::console::is_stdout_closed() { exit::BROKEN_PIPE } else { failed.status };
+                    if crate::console::is_stdout_closed() { exit::BROKEN_PIPE } else { failed.status };
                 reporter.detach_status.get_or_insert(status);
                 return reporter.report_merged(&Err(failed));
             }
@@ -121,7 +121,7 @@ fn is_watcher_local_failure(reporter: &Reporter, failed: &MergeFailure) -> bool 
     let is_local = failed.is_local || failed.status == exit::BROKEN_PIPE;
     reporter.role == AttachRole::Watcher
         && reporter.job.durable().phase == JobPhase::Merging
-        && (is_local || crate::ui::console::is_stdout_closed())
+        && (is_local || crate::console::is_stdout_closed())
 }
 
 pub(super) fn result_count_phrase(count: usize) -> String {

@@ -15,20 +15,22 @@ pub(crate) use backend::{
 };
 
 use super::history::HistoryWriter;
-use super::items::ItemPumpHandle;
 use super::merge::MergeOutcome;
 use super::notify::NotifyCommand;
 use super::prepare::learned::KernelTimingStore;
-use super::prepare::{JobSetupError, PreparedJob, ProcessEnv};
+use super::prepare::{JobSetupError, PreparedJob};
 use super::request::{RunOptions, Verbosity};
-use super::ui::console::EventSink;
+use super::slurm_job;
 use super::ui::reporter::{Reporter, ReporterMessage};
-use super::ui::{console, reporter, show};
+use super::ui::{reporter, show};
 use super::usage_recorder::UsageRecorder;
-use super::{items, slurm_job};
+use crate::console;
+use crate::console::{EventFile, EventSink};
 use crate::error::DcrunError;
 use crate::messages;
+use crate::process_env::ProcessEnv;
 use crate::signals::SignalReceiver;
+use crate::ui::reporter::items::ItemPumpHandle;
 use dc_client::replica::JobReplica;
 use dc_domain::file::DomainFile;
 use dc_model::exit;
@@ -46,6 +48,21 @@ pub struct DcrunSession<'a> {
     pub at: &'a ProcessEnv,
     pub signals: SignalReceiver,
     pub started_at: Instant,
+}
+
+/// Opens the `--json` event stream. That empties its file, so the job's files must have been checked.
+pub(crate) fn open_event_stream(session: DcrunSession<'_>) -> Result<DcrunSession<'_>, JobSetupError> {
+    let events = match &session.run_options.json {
+        None => return Ok(session),
+        Some(None) => EventSink::Stderr,
+        Some(Some(file)) => {
+            let path = session.at.cwd.join(file);
+            EventSink::File(
+                EventFile::create(path.clone()).map_err(|source| JobSetupError::Events { path, source })?,
+            )
+        }
+    };
+    Ok(DcrunSession { events, ..session })
 }
 
 /// Everything needed to start a run of a job.
@@ -232,8 +249,9 @@ impl<B: Backend> RunLoop<B> {
                 None => {}
             }
             self.first_result.update(&mut self.backend, self.domain.as_ref());
-            items::update_item_pump(&mut self.backend);
-            super::x11::update_tunnels(&mut self.backend);
+            let connector = self.backend.node_connector();
+            reporter::items::update_item_pump(self.backend.reporter(), connector);
+            self.update_x11_tunnels();
             self.wait_for_events();
             self.handle_thread_messages().into_iter().for_each(|end| self.on_merged(end));
             while let Some(signal) = self.signals.next() {
@@ -247,6 +265,14 @@ impl<B: Backend> RunLoop<B> {
                 self.backend.reporter().report_progress(due);
             }
         }
+    }
+
+    fn update_x11_tunnels(&mut self) {
+        let step = self.backend.reporter().run_options.step.as_ref();
+        let Some(forwarding) = step.and_then(|step| step.x11.clone()) else { return };
+        let Some(connector) = self.backend.node_connector() else { return };
+        let Reporter { x11_tunnels, job, record, .. } = self.backend.reporter();
+        x11_tunnels.update(&forwarding, &connector, job, record.uuid);
     }
 
     /// Waits for input of any kind, or for the next deadline.
@@ -282,7 +308,11 @@ impl<B: Backend> RunLoop<B> {
                     let problems = reporter.input.as_mut().and_then(|input| input.on_read(read));
                     problems.into_iter().for_each(|text| reporter.print(text));
                 }
-                ReporterMessage::Items(event) => items::on_pump_event(&mut self.backend, event),
+                ReporterMessage::Items(event) => {
+                    if let Some(request) = reporter::items::on_pump_event(&mut self.backend, event) {
+                        self.backend.limit_ranks(request);
+                    }
+                }
                 ReporterMessage::Gathered(gathered) => reporter.report_gather(&gathered),
                 ReporterMessage::Notice(text) => reporter.print(text),
                 ReporterMessage::Merged(end) => merged = Some(end),

@@ -1,9 +1,9 @@
 //! Continues a chain of requeued batch jobs (`--requeue`), and ends one whose runs make no progress.
 
 use crate::messages;
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::script_step::script_run::ScriptRun;
-use crate::slurm_job;
+use dc_cli::slurm::{is_in_dc_job, real_command};
 use dc_model::{Attempt, Record, SubtaskId};
 use dc_spool::checkpoint::CheckpointStore;
 use dc_sys::files::OpenDir;
@@ -17,12 +17,30 @@ const DEFAULT_REQUEUE_RUNS: usize = 3;
 
 /// Has dc's scheduler or Slurm queue the enclosing script again. Does nothing outside a script.
 pub(super) fn requeue_script(at: &ProcessEnv) {
-    let Some(script) = ScriptRun::find(at) else { return slurm_job::requeue_batch_job() };
+    let Some(script) = ScriptRun::find(at) else { return requeue_batch_job() };
     if let Err(error) = script.requeue() {
         messages::print_message(&format!(
             "the script is not queued again: {error}; submit it again to go on"
         ));
     }
+}
+
+/// Asks Slurm to requeue the batch job, whose script then resumes the job (`--continue`). Slurm ends this process soon
+/// after. Does nothing outside a Slurm job.
+fn requeue_batch_job() {
+    let Some(job) = dc_cli::slurm::own_slurm_job().filter(|_| !is_in_dc_job()) else { return };
+    crate::scheduler::allocation::leave_allocation();
+    // A job that was cancelled meanwhile ends here.
+    crate::signals::with_signals_unblocked(|| ());
+    let error = match real_command("scontrol").arg("requeue").arg(&job).output() {
+        Ok(done) if done.status.success() => return,
+        Ok(done) => String::from_utf8_lossy(&done.stderr).trim().escape_debug().to_string(),
+        Err(error) => error.to_string(),
+    };
+    messages::print_message(&format!(
+        "Slurm has not queued job {} again: scontrol: {error}; submit its script again to go on",
+        job.escape_debug()
+    ));
 }
 
 /// Whether the job in this directory should be requeued for another run. If its last runs made no progress, prints why

@@ -4,7 +4,7 @@ use super::learn::report_saved_times;
 use super::{Backend, OutputDrainState, RunEnd, RunExitSummary, RunLoop};
 use crate::input::StdinForwarder;
 use crate::messages;
-use crate::rerun::SweepResults;
+use crate::rerun_store::SweepResults;
 use crate::signals::{SignalAction, suspend_self, with_signals_unblocked};
 use dc_client::history::cause_of_failure;
 use dc_model::exit;

@@ -83,6 +83,10 @@ impl KeptResults {
             }
         };
         print_message(&format!("the job has no --merge, and its results {text}"));
-        if has_failed && status == exit::OK { crate::error::map_exit_status(exit::DC_ERROR) } else { status }
+        if has_failed && status == exit::OK {
+            crate::exit_status::map_exit_status(exit::DC_ERROR)
+        } else {
+            status
+        }
     }
 }

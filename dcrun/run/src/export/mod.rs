@@ -9,11 +9,12 @@ mod mom_layout;
 mod mom_mask_table;
 
 use super::cli::PlanFormat;
+use super::prepare::PlannedJob;
 use super::prepare::learned::CellCosts;
 use super::prepare::plan::JobPlan;
-use super::prepare::{PlannedJob, ProcessEnv};
 use super::request::NewJobRequest;
-use super::ui::console;
+use crate::console;
+use crate::process_env::ProcessEnv;
 use dc_domain::file::DomainCoordinates;
 use dc_domain::{Domain, DomainSelection, MapDirection};
 use dc_model::Topology;

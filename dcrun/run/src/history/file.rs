@@ -3,7 +3,8 @@
 //! A writer holds a shared lock. A shortened file replaces the old one under an exclusive lock, so that no line is lost,
 //! and no reader finds half a file.
 
-use super::{has_living_dcrun, local_host_name, now_unix_s};
+use super::{has_living_dcrun, now_unix_s};
+use crate::process_env::local_host_name;
 use dc_client::history::{LoggedJob, parse_job_log};
 use dc_client::report::JobRunState;
 use dc_sys::files::OpenDir;

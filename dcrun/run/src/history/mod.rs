@@ -4,14 +4,16 @@
 //! It has the start, end and report of each run, and is read by `--list`, `--report` and a `--resume` without a directory.
 
 mod file;
+pub(crate) mod past_runs;
 
+use crate::measured_run::MeasuredRun;
+use crate::process_env::{ProcessEnv, local_host_name};
+use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log, state_directory};
 use file::append_to_history_file;
 pub(crate) use file::{log_job, unlogged_unix_ms};
+use past_runs::read_job_report_data;
 
-use super::job_report::{FormattedReport, MeasuredRun};
-use super::prepare::{ProcessEnv, read_job_report_data, state_directory};
 pub use dc_client::history::LoggedJob;
-use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
 use dc_client::log::OutputNames;
 use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
@@ -137,9 +139,15 @@ impl HistoryWriter {
         read_saved_report(&self.path, &self.uuid).filter(|saved| saved.runs + 1 == run)?.usage
     }
 
-    pub(crate) fn save_report(&self, report: FormattedReport, runs: u64, usage: Option<MeasuredRun>) {
-        let json_line = String::from_utf8_lossy(&report.json_line).into_owned();
-        let saved = SavedReport { uuid: self.uuid.clone(), runs, lines: report.lines, json_line, usage };
+    pub(crate) fn save_report(
+        &self,
+        lines: Vec<String>,
+        json_line: &[u8],
+        runs: u64,
+        usage: Option<MeasuredRun>,
+    ) {
+        let json_line = String::from_utf8_lossy(json_line).into_owned();
+        let saved = SavedReport { uuid: self.uuid.clone(), runs, lines, json_line, usage };
         let _ = append_to_history_file(&self.path, &saved);
     }
 
@@ -163,14 +171,6 @@ pub(crate) fn now_unix_ms() -> u64 {
 fn now_unix_s() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
-}
-
-#[must_use]
-pub fn local_host_name() -> String {
-    match nix::unistd::gethostname() {
-        Ok(name) => name.to_string_lossy().into_owned(),
-        Err(_) => "localhost".to_owned(),
-    }
 }
 
 /// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.

@@ -5,9 +5,7 @@ use super::connections::{ItemConnections, ItemDisconnect, ItemNode};
 use super::source::ItemReader;
 use super::writer::{AnswerOutputEnd, AnswerWriteError, AnswerWriter, AnswerWriterCommand};
 use super::{ItemProgress, ItemPumpEvent};
-use crate::ui::console;
-use crate::ui::console::ConsoleWriter;
-use crate::ui::reporter::ReporterMessage;
+use crate::console::ConsoleWriter;
 use dc_items::dispatcher::{
     ItemDispatcher, ItemDispatcherActions, ItemDispatcherEvent, ItemDispatcherSettings,
 };
@@ -51,9 +49,9 @@ pub(crate) struct ItemPumpSetup {
     /// The ranks at the start, and the most that a calling program may have; 0 if it cannot choose.
     pub rank_counts: (u32, u32),
     pub console: ConsoleWriter,
-    pub notices: Mailbox<ReporterMessage>,
+    pub on_event: Arc<dyn Fn(ItemPumpEvent) + Send + Sync>,
     pub commands: Mailbox<ItemPumpCommand>,
-    pub(super) item_progress: Arc<Mutex<ItemProgress>>,
+    pub item_progress: Arc<Mutex<ItemProgress>>,
 }
 
 pub(crate) struct ItemPump {
@@ -64,7 +62,7 @@ pub(crate) struct ItemPump {
     /// The channel to the answer writer thread; `None` once that thread was asked to finish.
     writer: Option<Sender<AnswerWriterCommand>>,
     written_bytes: Arc<AtomicUsize>,
-    notices: Mailbox<ReporterMessage>,
+    on_event: Arc<dyn Fn(ItemPumpEvent) + Send + Sync>,
     commands: Mailbox<ItemPumpCommand>,
     item_progress: Arc<Mutex<ItemProgress>>,
     /// Whether the run is ending, so that lost nodes are not reported.
@@ -73,18 +71,17 @@ pub(crate) struct ItemPump {
     is_settled: bool,
 }
 
-fn fault_message(text: String) -> ReporterMessage {
+fn fault_message(text: String) -> ItemPumpEvent {
     ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::Fault {
         status: exit::DC_ERROR,
         text,
         voids_log: false,
     })
-    .into()
 }
 
 impl ItemPump {
     pub(crate) fn run(plan: ItemPumpSetup) {
-        let (notices, (first, most)) = (plan.notices.clone(), plan.rank_counts);
+        let (on_event, (first, most)) = (Arc::clone(&plan.on_event), plan.rank_counts);
         match Self::new(plan) {
             Ok(mut pump) => {
                 pump.step_dispatcher(ItemDispatcherEvent::RankCounts { first, most });
@@ -93,14 +90,14 @@ impl ItemPump {
                     pump.wait_for_events();
                 }
             }
-            Err(text) => [fault_message(text), ItemPumpEvent::Settled { is_complete: false }.into()]
+            Err(text) => [fault_message(text), ItemPumpEvent::Settled { is_complete: false }]
                 .into_iter()
-                .for_each(|it| notices.push(it)),
+                .for_each(&*on_event),
         }
     }
 
     fn new(plan: ItemPumpSetup) -> Result<Self, String> {
-        let ItemPumpSetup { job, options, mut log, run, console, notices, commands, item_progress, .. } =
+        let ItemPumpSetup { job, options, mut log, run, console, on_event, commands, item_progress, .. } =
             plan;
         let job::ItemOptions { input, output, is_framed, is_unordered, deaths_max, .. } = options;
         let logged = match &mut log {
@@ -112,7 +109,7 @@ impl ItemPump {
             let again = if input.is_none() { "; standard input must have all items again" } else { "" };
             let text =
                 format!("resuming: the log has {}{again}", count_with_noun(logged, "answer", "answers"));
-            notices.push(ItemPumpEvent::Message(text).into());
+            on_event(ItemPumpEvent::Message(text));
         }
         let format = ItemFormat::from_framed(is_framed);
         let is_logged = log.is_some();
@@ -147,7 +144,7 @@ impl ItemPump {
             ),
             writer: Some(works),
             written_bytes,
-            notices,
+            on_event,
             commands,
             item_progress,
             is_ending: false,
@@ -203,7 +200,7 @@ impl ItemPump {
                 | dispatcher::ItemDispatcherNotice::RankLimit(_)
                 | dispatcher::ItemDispatcherNotice::SetAside { .. } => {}
             }
-            self.notices.push(ItemPumpEvent::Dispatcher(event).into());
+            (self.on_event)(ItemPumpEvent::Dispatcher(event));
         }
         for down in self.links.send(&mut self.actions.to_nodes) {
             self.on_disconnect(down);
@@ -280,7 +277,7 @@ impl ItemPump {
         down.message
             .filter(|_| !self.is_ending)
             .into_iter()
-            .for_each(|text| self.notices.push(ItemPumpEvent::Message(text).into()));
+            .for_each(|text| (self.on_event)(ItemPumpEvent::Message(text)));
     }
 
     fn stop(&mut self) {
@@ -317,10 +314,8 @@ impl ItemPump {
         let is_complete = matches!(ended, Ok(AnswerOutputEnd::Complete));
         match ended {
             Ok(_) | Err(AnswerWriteError::Console) => {}
-            Err(AnswerWriteError::Stdout(error)) => {
-                self.notices.push(ReporterMessage::Console(console::ConsoleEvent::StdoutFailed(error)))
-            }
-            Err(AnswerWriteError::Other(text)) => self.notices.push(fault_message(text)),
+            Err(AnswerWriteError::Stdout(error)) => (self.on_event)(ItemPumpEvent::StdoutFailed(error)),
+            Err(AnswerWriteError::Other(text)) => (self.on_event)(fault_message(text)),
         }
         (self.is_settled, self.is_ending) = (true, true);
         self.step_dispatcher(if is_complete {
@@ -328,6 +323,6 @@ impl ItemPump {
         } else {
             ItemDispatcherEvent::Stop
         });
-        self.notices.push(ItemPumpEvent::Settled { is_complete }.into());
+        (self.on_event)(ItemPumpEvent::Settled { is_complete });
     }
 }

@@ -8,21 +8,21 @@ use std::time::{Duration, Instant};
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct TallyWriter {
+pub(crate) struct TallyWriter {
     file: Option<UsageFile>,
     checked_at: Instant,
     written: Cell<Option<ItemTally>>,
 }
 
 impl TallyWriter {
-    pub(super) fn new(job: JobUuid) -> Self {
-        let state = crate::prepare::state_directory(|name| std::env::var_os(name));
+    pub(crate) fn new(job: JobUuid) -> Self {
+        let state = dc_client::history::state_directory(|name| std::env::var_os(name));
         let file = state.map(|state| UsageFile::of_items(&state, &job.to_string()));
         Self { file, checked_at: Instant::now(), written: Cell::new(None) }
     }
 
     /// Returns true once in each interval.
-    pub(super) fn take_turn(&mut self) -> bool {
+    pub(crate) fn take_turn(&mut self) -> bool {
         let is_due = self.checked_at.elapsed() >= WRITE_INTERVAL;
         if is_due {
             self.checked_at = Instant::now();
@@ -30,7 +30,7 @@ impl TallyWriter {
         is_due
     }
 
-    pub(super) fn write(&self, tally: ItemTally) {
+    pub(crate) fn write(&self, tally: ItemTally) {
         if self.written.replace(Some(tally)) != Some(tally)
             && let Some(file) = &self.file
         {

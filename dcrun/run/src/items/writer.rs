@@ -3,9 +3,9 @@
 
 use super::answer_log::AnswerLogWriter;
 use super::pump::ItemPumpCommand;
+use crate::console;
+use crate::console::ConsoleWriter;
 use crate::own_descriptor;
-use crate::ui::console;
-use crate::ui::console::ConsoleWriter;
 use dc_sys::files::{AtomicFile, escaped};
 use dc_sys::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use nix::sys::stat::fstat;

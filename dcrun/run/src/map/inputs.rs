@@ -1,7 +1,6 @@
 //! The kinds of input of `--map`. A piece is read again after a failure, so what comes from a pipe is stored.
 
 use super::store::StoredObject;
-use crate::prepare::JobSetupError;
 use dc_spool::layout::MAP_DIR;
 use dc_sys::files::shared;
 use dc_sys::hash::identify_file;
@@ -98,10 +97,9 @@ fn cluster_mark(job_directory: &Path) -> PathBuf {
 }
 
 /// Marks a job's directory as one that a cluster's nodes share, so that `--resume` goes there again.
-pub(crate) fn mark_as_shared(job_directory: &Path) -> Result<(), JobSetupError> {
-    let marked = std::fs::create_dir_all(job_directory.join(MAP_DIR))
-        .and_then(|()| std::fs::write(cluster_mark(job_directory), ""));
-    marked.map_err(JobSetupError::system("write the job's directory"))
+pub(crate) fn mark_as_shared(job_directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(job_directory.join(MAP_DIR))
+        .and_then(|()| std::fs::write(cluster_mark(job_directory), ""))
 }
 
 pub(crate) fn is_marked_as_shared(job_directory: &Path) -> bool {
@@ -113,7 +111,7 @@ pub(crate) fn piped_input_name(number: usize) -> PathBuf {
     Path::new(MAP_DIR).join(format!("input-{number}"))
 }
 
-pub(crate) fn store_piped_inputs(job_directory: &Path, inputs: &[File]) -> Result<(), JobSetupError> {
+pub(crate) fn store_piped_inputs(job_directory: &Path, inputs: &[File]) -> io::Result<()> {
     let store = |(number, mut input): (usize, &File)| {
         let directory = job_directory.join(MAP_DIR);
         std::fs::create_dir_all(&directory)?;
@@ -122,9 +120,5 @@ pub(crate) fn store_piped_inputs(job_directory: &Path, inputs: &[File]) -> Resul
         io::copy(&mut input, &mut copy)?;
         [copy, File::open(directory)?, File::open(job_directory)?].iter().try_for_each(File::sync_all)
     };
-    inputs
-        .iter()
-        .enumerate()
-        .try_for_each(store)
-        .map_err(JobSetupError::system("store the input in the job's directory"))
+    inputs.iter().enumerate().try_for_each(store)
 }

@@ -7,8 +7,6 @@ use super::inputs::{MapInput, piped_input_name};
 use super::recognise::{SAMPLE_BYTES, recognise};
 use super::records::RecordFormat;
 use super::store::{self, ObjectReader};
-use crate::prepare::JobSetupError;
-use crate::request::COUNT_MAX;
 use dc_model::Subtask;
 use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_sys::files::escaped;
@@ -70,16 +68,23 @@ fn find_inputs(
     Ok(vec![(name.to_owned(), input)])
 }
 
+/// An input that cannot be read, or cut into pieces.
+pub(crate) struct UnusableInput {
+    pub path: PathBuf,
+    pub source: io::Error,
+}
+
 /// Each mapper has `cores` cores, and `mappers_per_node` of them may run in one subtask.
 pub(crate) fn split_into_pieces(
     map: &MapRequest,
     cores: u32,
     mappers_per_node: u32,
+    subtasks_max: u32,
     cwd: &Path,
-) -> Result<MapPieces, JobSetupError> {
+) -> Result<MapPieces, UnusableInput> {
     let unreadable = |file: &Path| {
         let path = file.to_owned();
-        move |source| JobSetupError::Read { path, source }
+        move |source| UnusableInput { path, source }
     };
     let mut pieces = MapPieces::default();
     let mut inputs = Vec::new();
@@ -90,8 +95,9 @@ pub(crate) fn split_into_pieces(
     let piece_bytes =
         map.piece_bytes.unwrap_or(total.div_ceil(TARGET_PIECE_COUNT).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
     let count = inputs.len() as u64;
-    check_count(total / piece_bytes + count + u64::from(map.reducers)).map_err(unreadable(&map.files[0]))?;
-    let mut cutter = PieceCutter { map, cores, piece_bytes, pieces };
+    check_count(total / piece_bytes + count + u64::from(map.reducers), subtasks_max)
+        .map_err(unreadable(&map.files[0]))?;
+    let mut cutter = PieceCutter { map, cores, piece_bytes, subtasks_max, pieces };
     for (name, input) in inputs {
         let workers = match input.known_bytes() {
             0 => u64::from(mappers_per_node) / count,
@@ -102,7 +108,7 @@ pub(crate) fn split_into_pieces(
             .map_err(unreadable(&name))?;
     }
     let mappers = cutter.pieces.subtasks.len();
-    check_count(mappers as u64 + u64::from(map.reducers)).map_err(unreadable(&map.files[0]))?;
+    check_count(mappers as u64 + u64::from(map.reducers), subtasks_max).map_err(unreadable(&map.files[0]))?;
     for reducer in 0..map.reducers {
         let args = ["reducer".to_owned(), reducer.to_string(), mappers.to_string()].map(String::into_bytes);
         cutter.add_subtask(total / u64::from(map.reducers), &[], args.to_vec());
@@ -110,9 +116,9 @@ pub(crate) fn split_into_pieces(
     Ok(cutter.pieces)
 }
 
-fn check_count(subtasks: u64) -> io::Result<()> {
-    if subtasks > u64::from(COUNT_MAX) {
-        return Err(io::Error::other(format!("there would be more than {COUNT_MAX} pieces; raise --piece")));
+fn check_count(subtasks: u64, max: u32) -> io::Result<()> {
+    if subtasks > u64::from(max) {
+        return Err(io::Error::other(format!("there would be more than {max} pieces; raise --piece")));
     }
     Ok(())
 }
@@ -144,6 +150,7 @@ struct PieceCutter<'a> {
     map: &'a MapRequest,
     cores: u32,
     piece_bytes: u64,
+    subtasks_max: u32,
     pieces: MapPieces,
 }
 
@@ -341,7 +348,7 @@ impl PieceCutter<'_> {
         records: &RecordFormat,
     ) -> io::Result<()> {
         let bytes = reader.text_bytes();
-        check_count(bytes / self.piece_bytes)?;
+        check_count(bytes / self.piece_bytes, self.subtasks_max)?;
         let (header, ranges) =
             records.cut(BufReader::new(&mut reader), bytes, &self.map.header, self.piece_bytes)?;
         for (offset, length) in ranges {

@@ -102,7 +102,7 @@ fn program_places(line: &str) -> Vec<(Range<usize>, &str)> {
 
 /// Rewrites a line so that its programs are found by `dc_program` of stages.sh, and adds their files to `sent`. `locate`
 /// gives the file of a name that is to be sent.
-pub(super) fn use_copies(
+pub(crate) fn use_copies(
     line: &str,
     locate: impl Fn(&str) -> Option<PathBuf>,
     sent: &mut Vec<PathBuf>,

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Seek, SeekFrom};
 const FASTQ_LINES: u32 = 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum RecordFormat {
+pub(crate) enum RecordFormat {
     Lines(u32),
     /// Lines, except that line ends between double quotes belong to a field.
     Csv,
@@ -21,7 +21,7 @@ type PieceRange = (u64, u64);
 
 /// The beginning of a file that each of its pieces gets.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Header {
+pub(crate) enum Header {
     Records(u32),
     /// The first lines, as long as they begin with one of these bytes.
     LinesStartingWith(Vec<u8>),

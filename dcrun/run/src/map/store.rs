@@ -32,7 +32,7 @@ impl StoredObject {
 }
 
 /// The text of a name that is an address in a store.
-pub(super) fn as_address(name: &Path) -> Option<&str> {
+pub(crate) fn as_address(name: &Path) -> Option<&str> {
     name.to_str().filter(|text| STORE_PREFIXES.iter().any(|prefix| text.starts_with(prefix)))
 }
 
@@ -89,7 +89,7 @@ pub(super) fn list_inputs(address: &str) -> io::Result<Vec<StoredObject>> {
 }
 
 /// Refuses a directory for output that has objects, since parts of two jobs would pass for those of one.
-pub(super) fn check_empty(address: &str) -> io::Result<()> {
+pub(crate) fn check_empty(address: &str) -> io::Result<()> {
     if list(address)?.is_empty() {
         return Ok(());
     }

@@ -5,7 +5,7 @@
 //! running it again. The event loop signals it through a [`MergeStopper`].
 
 use super::MergeFailure;
-use crate::ui::console::ConsoleWriter;
+use crate::console::ConsoleWriter;
 use dc_host::launch::{ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::syscalls::{
     PidFd, ProcessTermination, WaitTarget, peek_exited_child, reap, signal_group,

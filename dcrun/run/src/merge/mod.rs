@@ -8,6 +8,7 @@ mod table;
 pub(crate) use grid::is_geotiff;
 pub(crate) use stream::is_stream;
 
+use crate::rerun_store::results::ROWS_REMEDY;
 use dc_domain::file::DomainFile;
 use dc_job::job::DurableSubtaskState;
 use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableMergeInput};
@@ -38,7 +39,7 @@ pub(crate) struct ResultMerger {
     pub stopper: MergeStopper,
     /// Whether `parts` covers the whole job.
     pub is_complete: bool,
-    pub sweep: Option<crate::rerun::SweepResults>,
+    pub sweep: Option<crate::rerun_store::SweepResults>,
 }
 
 #[derive(Debug)]
@@ -174,8 +175,7 @@ impl ResultMerger {
         let mut merged = Vec::new();
         if let Some(sweep) = &self.sweep {
             let restored = sweep.restore_kept(&results, &mut self.parts, self.sheet.as_mut());
-            restored
-                .map_err(|error| MergeFailure::local(crate::rerun::RerunError::Rows(error).to_string()))?;
+            restored.map_err(|error| MergeFailure::local(format!("{error}; {ROWS_REMEDY}")))?;
         }
         for target in &self.targets {
             merged.push(self.merge_target(target, &results)?);

@@ -2,8 +2,8 @@
 //! pipe, a device. Nothing is replaced, and a stopped job does not wait for a reader.
 
 use super::exec::MergeStopper;
+use crate::console::ConsoleWriter;
 use crate::own_descriptor;
-use crate::ui::console::ConsoleWriter;
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

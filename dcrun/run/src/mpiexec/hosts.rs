@@ -3,60 +3,24 @@
 use super::invalid;
 use super::options::JobWideOptions;
 use super::programs::Program;
-use crate::backend::cluster::hostfile::{self, HOSTS_MAX, ParsedHostfile};
-use crate::backend::cluster::{has_configured_scheduler, pbs_node_file_path, read_hostfile};
 use crate::cli::DcrunArgs;
 use crate::error::DcrunError;
-use crate::prepare::ProcessEnv;
-use crate::{history, slurm_job};
+use crate::hostfile;
+use crate::hostfile::{HOSTS_MAX, ParsedHostfile, read_hostfile};
+use crate::process_env::ProcessEnv;
+use crate::request::rank_map::{HostSlots, ListedHosts, is_this_host};
+use crate::scheduler::{has_configured_scheduler, pbs};
+use crate::slurm_job;
 use dc_client::{ALLOCATION_VARIABLE, ClusterError};
 use dc_model::syntax::hostlist;
 
 /// The variables that name Open MPI's remote shell, in its versions 4 and 5.
 const AGENT_VARS: [&str; 2] = ["OMPI_MCA_plm_rsh_agent", "OMPI_MCA_plm_ssh_agent"];
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct HostSlots {
-    /// The node's name, without a user.
-    pub name: String,
-    /// `None`: one for each core.
-    pub slots: Option<u32>,
-}
-
-impl HostSlots {
-    pub(crate) fn has_name(&self, name: &str) -> bool {
-        short_name(&self.name) == short_name(name)
-    }
-}
-
-/// The hosts that the command line names.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct ListedHosts {
-    /// The hosts of programs that name none.
-    pub all: Vec<HostSlots>,
-    pub of_programs: Vec<Vec<HostSlots>>,
-    /// Whether the lists are read as MPICH's Hydra does, and not as Open MPI does.
-    pub is_hydras: bool,
-}
-
-impl ListedHosts {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.of_programs.iter().all(Vec::is_empty)
-    }
-}
-
-pub(crate) fn short_name(name: &str) -> &str {
-    name.split('.').next().filter(|_| name.parse::<std::net::IpAddr>().is_err()).unwrap_or(name)
-}
-
-pub(crate) fn is_this_host(name: &str) -> bool {
-    matches!(name, "localhost" | "127.0.0.1") || short_name(name) == short_name(&history::local_host_name())
-}
-
 pub(crate) fn is_in_batch_job(at: &ProcessEnv) -> bool {
     at.var(ALLOCATION_VARIABLE).is_some()
         || slurm_job::node_count().is_some()
-        || pbs_node_file_path(at).is_some()
+        || pbs::node_file_path(at).is_some()
 }
 
 fn node_name(host: &str) -> &str {
@@ -174,7 +138,7 @@ pub(crate) fn allocated_hosts(at: &ProcessEnv) -> Vec<HostSlots> {
         Some(hosts.collect())
     };
     let of_pbs = || {
-        let hosts = slots_of(&read_hostfile(pbs_node_file_path(at)?).ok()?, false).into_iter();
+        let hosts = slots_of(&read_hostfile(pbs::node_file_path(at)?).ok()?, false).into_iter();
         Some(hosts.map(|host| HostSlots { slots: host.slots.or(Some(1)), ..host }).collect())
     };
     of_slurm().or_else(of_pbs).unwrap_or_default()

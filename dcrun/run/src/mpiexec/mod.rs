@@ -5,55 +5,38 @@ mod hosts;
 mod map_by;
 mod options;
 mod programs;
-mod rank_map;
 mod settings;
 
 pub(crate) use help::command;
-pub(crate) use rank_map::RankMap;
 
 use super::cli::DcrunArgs;
 use super::launcher_options::LauncherOptionError;
-use super::prepare::{LocalMachine, ProcessEnv};
+use super::prepare::LocalMachine;
 use crate::error::DcrunError;
+use crate::process_env::ProcessEnv;
+use crate::request::rank_map::{RankMap, RankOrder, RanksPerHost};
 use map_by::{MapBy, MapUnit};
 use options::JobWideOptions;
 use programs::Program;
-use rank_map::{RankOrder, RanksPerHost};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::path::Path;
 use std::time::Duration;
 
 const TIMEOUT_VAR: &str = "MPIEXEC_TIMEOUT";
 /// The grace period of a job with `--timeout`. That is a guard against hangs, at which mpirun kills almost at once.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(2);
 
-/// What dcmpiexec's command line says, and dcrun's cannot.
-#[derive(Default, Debug)]
-pub struct MpiexecArgs {
-    /// Whether the command is dcmpiexec.
-    pub(crate) is_used: bool,
-    pub(crate) rank_map: Option<RankMap>,
-    /// The variables of each program's own, as `NAME=value`.
-    pub(crate) program_variables: Vec<Vec<Vec<u8>>>,
-    /// The grace period from the launcher's settings; `DC_GRACE` overrides it.
-    pub(crate) grace: Option<Duration>,
-}
-
-pub(crate) fn is_invoked_as_mpiexec(args: &[OsString]) -> bool {
-    args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == "dcmpiexec")
-}
-
 fn invalid(given: impl Into<String>, why: impl Into<String>) -> LauncherOptionError {
     LauncherOptionError::Invalid { given: given.into().escape_debug().to_string(), why: why.into() }
 }
 
-/// Parses dcmpiexec's command line and adds the variables that it sets for all ranks to the environment.
+/// Parses dcmpiexec's command line into dcrun's and a rank map, and adds the variables that it sets for all ranks to the
+/// environment.
 pub(crate) fn parse_mpiexec_args(
     args: Vec<OsString>,
     at: &mut ProcessEnv,
     machine: &mut LocalMachine,
-) -> Result<DcrunArgs, DcrunError> {
+) -> Result<(DcrunArgs, Option<RankMap>), DcrunError> {
     let (mut cli, mut job, mut programs) = programs::parse_programs(args)?;
     cli.mpiexec.is_used = true;
     cli.local |= job.is_forked;
@@ -65,11 +48,11 @@ pub(crate) fn parse_mpiexec_args(
     cli.mpiexec.program_variables = programs::set_environments(&mut cli, &job, &mut programs, at)?;
     programs::set_kernel_and_counts(&mut cli, &job, &programs, at)?;
     cli.mpi.get_or_insert_with(|| "native".to_owned());
-    cli.mpiexec.rank_map = build_rank_map(&mut cli, &job, &programs, at, machine)?;
+    let rank_map = build_rank_map(&mut cli, &job, &programs, at, machine)?;
     cli.restarts.get_or_insert_with(|| "0".to_owned());
     cli.oversubscribe = true;
     cli.quiet = !cli.verbose && !job.reports_bindings;
-    Ok(cli)
+    Ok((cli, rank_map))
 }
 
 fn set_time_limit(

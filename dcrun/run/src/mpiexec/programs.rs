@@ -2,11 +2,13 @@
 
 use super::options::{GivenOption, JobWideOptions, ProgramOptions, Variable};
 use super::{has_own_work, invalid};
-use crate::backend::cluster::without_pbs_threads;
 use crate::cli::DcrunArgs;
 use crate::error::DcrunError;
+use crate::kernel;
 use crate::launcher_options::{LauncherOptionError, translate_options_with};
-use crate::prepare::{JobSetupError, ProcessEnv, kernel};
+use crate::prepare::JobSetupError;
+use crate::process_env::ProcessEnv;
+use crate::scheduler::pbs::without_pbs_threads;
 use dc_starter::launch::DIRECTORY_VAR_PREFIX;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;

@@ -5,11 +5,10 @@ use super::map_by::{MapBy, translate_bind_to};
 use super::options::JobWideOptions;
 use super::programs::Program;
 use super::{has_own_shape, invalid};
-use crate::backend::cluster::hostfile::NO_HOSTS_ERROR;
-use crate::backend::cluster::read_hostfile;
 use crate::cli::DcrunArgs;
+use crate::hostfile::{NO_HOSTS_ERROR, read_hostfile};
 use crate::launcher_options::LauncherOptionError;
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

@@ -86,7 +86,7 @@ fn scheduled_candidates(
 impl JobResolver<'_> {
     /// A job and its reruns count as one, which is the latest of them.
     fn drop_rerun_jobs(&mut self, candidates: &mut Vec<Candidate>) -> Result<(), NamingError> {
-        let reruns = crate::rerun::Reruns::read();
+        let reruns = crate::rerun_store::Reruns::read();
         // The name stays ambiguous then, and each forgotten job would cost a question.
         if candidates.len() > reruns.count() + LISTED_JOBS_MAX {
             return Ok(());

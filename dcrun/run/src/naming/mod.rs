@@ -12,10 +12,10 @@ pub use dependencies::with_job_numbers;
 pub use last::record_submission;
 pub use number::{NumberedJob, ScheduledJob};
 
-use crate::backend::cluster;
 use crate::history::{self, LoggedJob};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::SchedulerChoice;
+use crate::scheduler;
 use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_model::cluster::RunId;
 use dc_model::cluster::query::history::JobHistory;
@@ -167,7 +167,7 @@ pub(crate) fn scheduler_of_named_job(
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<Option<SchedulerTarget>, ClusterError> {
-    match cluster::find_scheduler(sched, at)? {
+    match scheduler::find_scheduler(sched, at)? {
         None if *sched != SchedulerChoice::Local => configured_scheduler(at),
         found => Ok(found),
     }
@@ -197,7 +197,7 @@ impl<'a> JobResolver<'a> {
     /// The resolver of dcrun's options. It starts no private scheduler, whose jobs are in the job log anyway.
     pub(crate) fn for_dcrun(sched: &'a SchedulerChoice, at: &'a ProcessEnv) -> Self {
         Self::new(move || match sched {
-            SchedulerChoice::Address(_) => cluster::find_scheduler(sched, at),
+            SchedulerChoice::Address(_) => scheduler::find_scheduler(sched, at),
             SchedulerChoice::Hostfile(_) | SchedulerChoice::Local => Ok(None),
             SchedulerChoice::Auto | SchedulerChoice::Persistent => configured_scheduler(at),
         })

@@ -9,16 +9,18 @@ use super::resume::{
     ResumeOutcome, ResumeOverrides, apply_run_options, check_domain_unchanged, has_costs, open_and_lock_job,
     prepare_resumed_run, replay_job,
 };
-use super::{ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction};
+use super::{ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, RunPrediction};
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, RunOptions};
 use crate::reuse::RunEnd;
+use crate::scheduler::cluster_job_spec;
 use crate::script_step::tmpdir::follow_tmpdir;
 use dc_client::report::JobReportBuilder;
-use dc_job::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec, SubtaskPhase};
+use dc_job::job::{DurableJobState, Job, JobAction, JobPhase, SubtaskPhase};
 use dc_model::cluster::{NodeRequest, NodeRow};
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, RunInputs, StreamOptions};
 use dc_model::wire::StarterHello;
-use dc_model::{Record, Topology, exit};
+use dc_model::{Record, exit};
 use dc_spool::layout;
 use dc_spool::spool::{ResumedSpool, SpoolError, used_attempts};
 use std::os::unix::ffi::OsStrExt;
@@ -126,7 +128,8 @@ pub(crate) fn prepare_new_cluster_job(
         None
     };
     if let Some(home) = home.as_ref().filter(|_| for_map.is_some()) {
-        crate::map::inputs::mark_as_shared(home.spool.path())?;
+        crate::map::inputs::mark_as_shared(home.spool.path())
+            .map_err(JobSetupError::system("write the job's directory"))?;
     }
     // Else the merge would find that out, after all the work.
     if let Some(directory) = directory
@@ -196,7 +199,7 @@ pub(crate) fn resume_from_directory(
         return Ok(ResumeOutcome::Succeeded { name: record.name });
     }
     let files = broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
-    let account = super::resume::past_runs::report_builder_from_journal(&record, &replay);
+    let account = crate::history::past_runs::report_builder_from_journal(&record, &replay);
     let prepared = prepare_next_run(record, account, job.durable(), (nodes, request), run_options, at)?;
     // After the end of a run the journal has all attempts.
     let is_complete = matches!(phase, JobPhase::Ended(_));
@@ -273,12 +276,6 @@ pub(crate) fn prepare_attach(
         warnings: Vec::new(),
         recording: None,
     })
-}
-
-/// The spec of a job whose ranks a scheduler places.
-#[must_use]
-pub(crate) fn cluster_job_spec(record: &JobRecord) -> JobSpec {
-    JobSpec::from_record(record, Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() })
 }
 
 /// Builds the job's report figures from a saved state and the number of earlier runs. Each run but the first has two

@@ -2,15 +2,15 @@
 
 use super::files::directories::default_job_directory;
 use super::files::{broadcast, merge_target, row_files, stdin};
-use super::kernel::program;
 use super::resources::machine::LocalMachine;
 use super::work::{BuiltSubtasks, build_subtasks};
 use super::{
-    ClusterOffer, CommandFiles, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
-    build_run_inputs, check_overwrites, container, kernel, learned, mpi,
+    ClusterOffer, CommandFiles, JobSetupError, OwnedJobDirectory, PreparedJob, RunPrediction,
+    build_run_inputs, check_overwrites, learned, mpi,
 };
-use crate::history;
+use crate::kernel::{container, find_kernel, program};
 use crate::messages;
+use crate::process_env::ProcessEnv;
 use crate::request::option_table::{WorkKind, check_options};
 use crate::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
 use dc_client::JobBuilder;
@@ -145,7 +145,8 @@ impl JobDraft {
         if let Some(map) = &run_options.rank_map {
             let counted = match &mut site {
                 ExecutionSite::Local(machine) => {
-                    let (name, cores) = (history::local_host_name(), machine.topology()?.cores.len() as u32);
+                    let (name, cores) =
+                        (crate::process_env::local_host_name(), machine.topology()?.cores.len() as u32);
                     map.count_ranks(&mut job, &[NodeRow { name, cores, ..NodeRow::default() }], true)
                 }
                 ExecutionSite::Cluster(offer) => map.count_ranks(&mut job, offer.nodes(), false),
@@ -249,7 +250,7 @@ impl JobDraft {
     pub(crate) fn prepare_to_run(&mut self, at: &ProcessEnv) -> Result<(), JobSetupError> {
         mpi::check_subtasks_are_run(&self.job, &self.record, at)?;
         if let SubtaskSource::Pieces(map) = &self.job.work {
-            map.check_output_is_free()?;
+            super::map::check_output_is_free(map)?;
         }
         if matches!(
             self.job.work,
@@ -288,7 +289,10 @@ impl JobDraft {
         }
         let (spool, writer) = Spool::create(&path, &self.record)?;
         let stored = store_piped_domain(&spool, self.piped_domain.as_deref())
-            .and_then(|()| crate::map::inputs::store_piped_inputs(spool.path(), &self.piped_inputs))
+            .and_then(|()| {
+                crate::map::inputs::store_piped_inputs(spool.path(), &self.piped_inputs)
+                    .map_err(JobSetupError::system("store the input in the job's directory"))
+            })
             .and_then(|()| broadcast::copy_into_job_dir(spool.dir(), files));
         if let Err(error) = stored {
             let _ = spool.remove(); // Only what was just made is in it; the first error is the one to tell.
@@ -391,15 +395,6 @@ pub(super) fn spans_nodes(job: &NewJobRequest) -> bool {
     job.options.mpi.is_some_and(dc_model::MpiFamily::is_native) && job.nodes.node_request.nodes_min > 1
 }
 
-pub(crate) fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
-    let name = match job.kernel.first() {
-        Some(name) => name.as_os_str(),
-        None => OsStr::new(""),
-    };
-    kernel::check_arguments(job.kernel.get(1..).unwrap_or_default())?;
-    Ok(container::find_program(job, name, at)?)
-}
-
 fn rank_working_directory(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
     let Some(directory) = &job.chdir else { return Ok(at.cwd.clone()) };
     let path = at.cwd.join(directory);
@@ -418,8 +413,10 @@ fn resolve_merge_targets(
 
 fn rank_environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnvironment {
     let mut environment = strip_outer_rank_variables(at.vars.iter().cloned());
-    environment.vars.extend(crate::map::script_env_var(&job.work));
-    environment.vars.extend(crate::map::sent_files_env_var(job, &at.cwd));
+    if let SubtaskSource::Pieces(map) = &job.work {
+        environment.vars.push(crate::map::script_env_var(map));
+    }
+    environment.vars.extend(super::map::sent_files_env_var(job, &at.cwd));
     if job.chdir.is_some() {
         for (name, value) in &mut environment.vars {
             if name == "PWD" {

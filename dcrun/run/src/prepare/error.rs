@@ -1,8 +1,8 @@
 //! Why a job cannot be started or resumed: one line each, with what to do about it.
 
-use super::kernel::KernelLookupError;
 use super::mpi::MpiSetupError;
 use super::resources::fit::MachineFitError;
+use crate::kernel::KernelLookupError;
 use crate::request::RequestError;
 use dc_domain::DomainError;
 use dc_host::topology::TopologyError;
@@ -43,6 +43,8 @@ pub enum JobSetupError {
     /// An option given with a resume does not fit the existing job.
     #[error(transparent)]
     Request(RequestError),
+    #[error(transparent)]
+    Mpmd(#[from] crate::request::MpmdError),
     #[error("{0}: --force resumes all the same, and --rerun makes a new job")]
     Outdated(super::resume::earlier_work::OutdatedWork),
     /// Nobody can give an option to the step of a requeued script, which starts over.
@@ -176,9 +178,6 @@ pub enum JobSetupError {
     /// The working directory cannot be used.
     #[error("-D {}: {source}", escaped(path))]
     Directory { path: PathBuf, source: io::Error },
-    /// dcrun's own working directory is gone.
-    #[error("cannot determine the working directory: {0}; change to another one")]
-    NoDirectory(#[source] io::Error),
     /// The merge target cannot be written.
     #[error("--merge into {}: {why}", escaped(target))]
     Target { target: PathBuf, why: String },
@@ -207,8 +206,8 @@ pub enum JobSetupError {
     /// The job to resume belongs to another user.
     #[error("{} is a job of user {}: only that user can resume it", escaped(dir), escaped(owner))]
     NotOwner { dir: PathBuf, owner: String },
-    #[error("it has worked in the TMPDIR of the script's earlier run, which is gone")]
-    ResultsInOldTmpdir,
+    #[error(transparent)]
+    Tmpdir(#[from] crate::script_step::tmpdir::ResultsInOldTmpdir),
     #[error(
         "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
          the directory to start this one",

@@ -16,7 +16,7 @@ pub(crate) use save::{
     check_save_cost_target, write_stored_cost,
 };
 
-use super::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use dc_domain::Domain;
 use dc_job::cost::{CostModel, makespan};
 use dc_model::job::{ContentHash, JobRecord};

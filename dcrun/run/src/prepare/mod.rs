@@ -1,12 +1,11 @@
 //! Turns a validated request into a job that can run: its subtasks, directory and starter.
 
 pub mod cluster;
-pub(crate) mod container;
 mod draft;
 mod error;
 mod files;
-pub(crate) mod kernel;
 pub(crate) mod learned;
+pub(crate) mod map;
 mod mpi;
 mod new;
 mod picture;
@@ -19,9 +18,8 @@ mod slips;
 pub mod step;
 pub(crate) mod work;
 
-pub(crate) use draft::find_kernel;
 pub(crate) use error::JobSetupError;
-pub(crate) use files::directories::{cache_directory, default_job_directory, state_directory};
+pub(crate) use files::directories::{cache_directory, default_job_directory};
 pub use files::overwrites::{CommandFiles, check_overwrites};
 pub(crate) use mpi::gather::GatherProgram;
 pub(crate) use mpi::{find_mpmd_programs, parse_mpi_timeout};
@@ -30,54 +28,22 @@ pub(crate) use resources::claim::HostClaim;
 pub(crate) use resources::machine::{LocalMachine, PrelaunchedStarter};
 pub(crate) use resources::offer::ClusterOffer;
 pub(crate) use resources::small_pool::share_idle_cores;
-pub(crate) use restart_files::recipe_options;
-pub(crate) use resume::past_runs::read_job_report_data;
 pub(crate) use resume::same_job::check_same_job;
-pub(crate) use resume::{ResumeOutcome, ResumeOverrides, end_of_run, resume};
+pub(crate) use resume::{ResumeOutcome, ResumeOverrides, resume};
 
 use super::request::{RunOptions, Verbosity};
+use crate::kernel;
+use crate::process_env::ProcessEnv;
 use dc_client::report::JobReportBuilder;
 use dc_domain::file::DomainFile;
 use dc_job::cost::CostModel;
 use dc_job::job::Job;
-use dc_model::ProcessLimits;
 use dc_model::job::{GangLauncher, JobRecord, RunInputs, StdinSource};
 use dc_model::wire::StarterHello;
 use dc_spool::journal::JournalWriter;
 use dc_spool::spool::Spool;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
-
-/// dcrun's own working directory, environment and limits.
-#[derive(Clone, Debug)]
-pub struct ProcessEnv {
-    pub cwd: PathBuf,
-    /// The environment, before dcrun added anything.
-    pub vars: Vec<(OsString, OsString)>,
-    /// Resource limits and umask.
-    pub limits: ProcessLimits,
-}
-
-/// This process's variables at the first call, which comes before dcrun sets those of hwloc.
-pub(crate) fn inherited_variables() -> impl Iterator<Item = (OsString, OsString)> {
-    static AT_START: std::sync::OnceLock<Vec<(OsString, OsString)>> = std::sync::OnceLock::new();
-    let variables = AT_START.get_or_init(|| std::env::vars_os().collect());
-    variables.iter().filter(|(name, _)| name != crate::rerun::ORDER_VARIABLE).cloned()
-}
-
-impl ProcessEnv {
-    pub fn capture() -> Result<Self, JobSetupError> {
-        let cwd = std::env::current_dir().map_err(JobSetupError::NoDirectory)?;
-        let vars = inherited_variables().collect();
-        Ok(Self { cwd, vars, limits: dc_host::limits::current_limits() })
-    }
-
-    #[must_use]
-    pub fn var(&self, name: &str) -> Option<&OsStr> {
-        self.vars.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_os_str())
-    }
-}
 
 /// A job prepared to run on either back end.
 #[derive(Debug)]

@@ -1,9 +1,10 @@
 //! Writes the file of `--picture`.
 
+use super::JobSetupError;
 use super::learned::CellCosts;
 use super::work::mesh::block_of_each_cell;
-use super::{JobSetupError, ProcessEnv};
-use crate::ui::show::picture::{PlanPicture, draw_grid, draw_mesh, positions_from_graph};
+use crate::picture::{PlanPicture, draw_grid, draw_mesh, positions_from_graph};
+use crate::process_env::ProcessEnv;
 use dc_domain::file::{self, DomainCoordinates, DomainFile, DomainFileError};
 use dc_domain::{CellInterpretation, DomainError};
 use dc_model::job::JobRecord;

@@ -1,9 +1,10 @@
 //! Predicts a job's run: each subtask's rank and CPUs, the balance and the end time. Simulates the core's own
 //! allocation of ranks, cores and memory, with run times predicted from costs or earlier runs.
 
+use super::RunPrediction;
 use super::draft::JobDraft;
 use super::learned::{KernelTimingStore, KernelTimings, LearnedSplitOptions};
-use super::{ProcessEnv, RunPrediction};
+use crate::process_env::ProcessEnv;
 use crate::request::RunOptions;
 use dc_job::cost::longest_first_order;
 use dc_job::job::plan_gang;
@@ -140,7 +141,7 @@ impl<'a> PredictionCores<'a> {
     /// unknown here.
     #[must_use]
     pub(crate) fn for_cluster(record: &JobRecord, nodes: &[NodeRow], request: &NodeRequest) -> Self {
-        let mut spec = super::cluster::cluster_job_spec(record);
+        let mut spec = crate::scheduler::cluster_job_spec(record);
         (spec.options.bind, spec.options.resources) = (Some(CpuBind::None), GresCounts::NONE);
         let is_on_one = spec.is_gang() && !spec.may_span_nodes();
         let nodes = &nodes[..nodes.len().min(if is_on_one { 1 } else { spec.options.ranks as usize })];

@@ -5,18 +5,18 @@ use super::cluster::PreparedClusterJob;
 use super::files::outputs::submission_time_ns;
 use super::files::stdin;
 use super::mpi::{self, MpiLauncher};
-use super::{JobSetupError, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel};
+use super::{JobSetupError, PreparedJob, RunPrediction, build_run_inputs, draft};
+use crate::kernel;
+use crate::process_env::ProcessEnv;
 use crate::request::RunOptions;
+use crate::reuse::StdoutKind;
 use dc_client::JobBuilder;
 use dc_client::report::JobReportBuilder;
 use dc_model::MpiFamily;
 use dc_model::cluster::NodeRequest;
 use dc_model::job::{JobOptions, JobSubtasks, NodeMpiHint, OutputOpenMode, StdinSource};
 use dc_model::wire::StarterHello;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::sys::stat::{SFlag, fstat};
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -38,36 +38,6 @@ pub struct SrunStepRequest {
 #[must_use]
 pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBuf {
     kernel::find_executable(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
-}
-
-/// Where this process's standard output goes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum StdoutKind {
-    /// A terminal, the job's output file, or a place that has standard error too.
-    Log,
-    /// A pipe, or a file of its own.
-    Data,
-    /// A file of its own that was opened as by `>>`.
-    AppendedData,
-    /// A device such as /dev/null.
-    Device,
-}
-
-impl StdoutKind {
-    pub(crate) fn of_this_process() -> Self {
-        let Ok(output) = fstat(io::stdout()) else { return Self::Log };
-        let Ok(flags) = fcntl(io::stdout(), FcntlArg::F_GETFL) else { return Self::Log };
-        let flags = OFlag::from_bits_truncate(flags);
-        let has_errors = matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino);
-        if has_errors || flags.contains(dc_sys::files::JOB_LOG_MARK) || io::stdout().is_terminal() {
-            return Self::Log;
-        }
-        match SFlag::from_bits_truncate(output.st_mode) & SFlag::S_IFMT {
-            SFlag::S_IFCHR => Self::Device,
-            SFlag::S_IFREG if flags.contains(OFlag::O_APPEND) => Self::AppendedData,
-            _ => Self::Data,
-        }
-    }
 }
 
 /// The terminal of the tasks has no keys, so a pager would drop all output after its first page.

@@ -6,7 +6,7 @@ mod metis;
 
 use super::resources::auto_cores;
 use super::{JobSetupError, mpi};
-use crate::map::pieces::{MapPieces, split_into_pieces};
+use crate::map::pieces::{MapPieces, UnusableInput, split_into_pieces};
 use crate::request::{COUNT_MAX, DomainSplit, NewJobRequest, SubtaskMemory, SubtaskSource};
 use crate::signals::with_signals_unblocked;
 use dc_domain::file::{DomainFile, DomainFileError};
@@ -159,7 +159,8 @@ fn build_for_program(
         SubtaskSource::Pieces(map) => {
             let mappers = mappers_per_node(job, nodes, topology)?;
             let MapPieces { subtasks, piped_inputs, notes } =
-                with_signals_unblocked(|| split_into_pieces(map, job.options.cores, mappers, cwd))?;
+                with_signals_unblocked(|| split_into_pieces(map, job.options.cores, mappers, COUNT_MAX, cwd))
+                    .map_err(|UnusableInput { path, source }| JobSetupError::Read { path, source })?;
             let list = SubtaskList {
                 subtasks,
                 shared_word_count: job.kernel.len(),

@@ -3,6 +3,7 @@
 
 mod format;
 pub mod frames;
+pub(crate) mod load;
 mod run;
 #[cfg(test)]
 mod tests;

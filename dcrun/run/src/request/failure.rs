@@ -97,7 +97,7 @@ pub(crate) fn check_time_limit_warning(
 
 pub(crate) fn check_exit_error(given: Option<&OsStr>) -> Result<(), RequestError> {
     match given {
-        Some(given) if crate::error::parse_exit_error(given).is_none() => {
+        Some(given) if crate::exit_status::parse_exit_error(given).is_none() => {
             Err(RequestError::ExitError { given: given.to_string_lossy().into_owned() })
         }
         _ => Ok(()),

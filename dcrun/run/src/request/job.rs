@@ -106,7 +106,7 @@ pub(super) fn parse_new_job_task(
     if cli.commands.is_some() {
         cli.kernel = SHELL_PREFIX.map(OsString::from).to_vec();
     }
-    let pieces = crate::map::expand_map_options(&mut cli)?;
+    let pieces = super::map::expand_map_options(&mut cli)?;
     let columns = cli.columns.as_deref().map(parse_column_renames).transpose()?.unwrap_or_default();
     if cli.mpi.as_deref() == Some("list") {
         return Ok(DcrunTask::MpiList { kernel: cli.kernel.into_iter().next() });

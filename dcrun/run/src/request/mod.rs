@@ -1,17 +1,21 @@
-//! Validates the command line into a request, without looking at files or the machine.
+//! Validates the command line into a request, without looking at files or the machine. A rank map is applied later, when
+//! the nodes are known.
 
 mod cost;
 mod error;
 mod failure;
 mod items;
 mod job;
+pub(crate) mod map;
 mod merge;
 mod mpmd;
 mod nodes;
 pub(crate) mod option_table;
 mod own_streams;
 mod placement;
+pub(crate) mod rank_map;
 mod run_options;
+pub mod srun_step;
 mod streams;
 mod work;
 
@@ -22,8 +26,10 @@ pub use failure::parse_time_limit_warning;
 pub(crate) use job::{MpiLaunchMode, NewJobRequest};
 pub(crate) use merge::GEOTIFF_EXTENSIONS;
 pub(crate) use merge::check_merges;
-pub(crate) use mpmd::{MpmdProgram, split_mpmd_programs};
-pub(crate) use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine, parse_scheduler_choice};
+pub(crate) use mpmd::{MpmdError, MpmdProgram, split_mpmd_programs};
+pub(crate) use nodes::{
+    ClusterOptions, HostfileRequest, SchedulerChoice, adapt_to_single_machine, parse_scheduler_choice,
+};
 pub use own_streams::{StreamRedirects, use_own_streams};
 pub(crate) use placement::SubtaskMemory;
 pub(crate) use run_options::GRACE_S_MAX;

@@ -4,8 +4,7 @@ use super::job::parse_cores_option;
 use super::work::parse_domain_arg;
 use super::{COUNT_MAX, DomainSplit, NewJobRequest, RequestError, SubtaskSource, parse_count};
 use crate::cli::DcrunArgs;
-use crate::error::DcrunError;
-use crate::launcher_options::translate_options;
+use crate::launcher_options::{LauncherOptionError, translate_options};
 use clap::CommandFactory;
 use clap::parser::ValueSource;
 use std::ffi::OsString;
@@ -13,6 +12,18 @@ use std::path::PathBuf;
 
 /// The ids of the command-line arguments that each program of an MPMD job may set for itself.
 const PER_PROGRAM_ARGS: [&str; 4] = ["ntasks", "cores", "domain", "kernel"];
+
+/// A mistake in the command line of a further program.
+#[derive(Debug, thiserror::Error)]
+pub enum MpmdError {
+    /// A syntax error, or a request for help or version.
+    #[error(transparent)]
+    Usage(#[from] clap::Error),
+    #[error(transparent)]
+    Launcher(#[from] LauncherOptionError),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
 
 /// A further program of an MPMD job, after the first one.
 #[derive(Clone, PartialEq, Debug)]
@@ -33,7 +44,7 @@ pub(crate) struct MpmdProgram {
 ///
 /// # Errors
 /// If an option or a program is missing or wrong.
-pub(crate) fn split_mpmd_programs(job: &mut NewJobRequest) -> Result<(), DcrunError> {
+pub(crate) fn split_mpmd_programs(job: &mut NewJobRequest) -> Result<(), MpmdError> {
     let (mut rest, mut ranks) = (split_off_after_colon(&mut job.kernel), u64::from(job.ranks.unwrap_or(1)));
     while let Some(words) = rest {
         let (mut part, is_last) = parse_mpmd_program(words)?;
@@ -76,7 +87,7 @@ fn split_off_after_colon(words: &mut Vec<OsString>) -> Option<Vec<OsString>> {
 
 /// Parses one program of an MPMD job with its options. Also returns whether any later `:` is an argument of this
 /// program.
-fn parse_mpmd_program(words: Vec<OsString>) -> Result<(MpmdProgram, bool), DcrunError> {
+fn parse_mpmd_program(words: Vec<OsString>) -> Result<(MpmdProgram, bool), MpmdError> {
     let args = translate_options(std::iter::once("dcrun".into()).chain(words).collect())?;
     let command = DcrunArgs::command();
     let given = command.clone().try_get_matches_from(&args)?;

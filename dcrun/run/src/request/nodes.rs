@@ -2,14 +2,26 @@
 //! `--local`, `--detach`, `--attach`, `--bcast`. Whether there is a cluster at all is found out later.
 
 use super::{COUNT_MAX, NewJobRequest, RequestError, parse_digits};
-use crate::backend::cluster::HostfileRequest;
 use crate::cli::DcrunArgs;
+use crate::hostfile::ParsedHostfile;
 use dc_model::cluster::{NODE_NAME_BYTES_MAX, NodeRequest, Waits};
 use dc_model::syntax::hostlist;
 use std::path::PathBuf;
 
 /// Limit on the names that a host list may expand to.
 const HOST_LIST_NAMES_MAX: usize = 1 << 16;
+
+/// The host file, remote shell and minimum number of hosts that the command line asks for.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct HostfileRequest {
+    pub file: PathBuf,
+    /// The hosts, if they have been read already.
+    pub listed: Option<ParsedHostfile>,
+    /// The remote shell given with `--agent`, which overrides `DC_AGENT`.
+    pub agent: Option<String>,
+    /// The minimum number of hosts that must start; 0 means all.
+    pub hosts_min: u32,
+}
 
 /// Which scheduler places the ranks.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

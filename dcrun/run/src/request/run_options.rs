@@ -75,7 +75,7 @@ pub struct RunOptions {
     /// The file that the measured cost is written to.
     pub(crate) save_cost: Option<PathBuf>,
     /// dcmpiexec's rules for the number of ranks and their hosts.
-    pub(crate) rank_map: Option<crate::mpiexec::RankMap>,
+    pub(crate) rank_map: Option<super::rank_map::RankMap>,
     pub(crate) is_mpiexec: bool,
     /// The options that were typed, by their names in the table of options.
     pub(crate) given: Vec<String>,
@@ -83,7 +83,7 @@ pub struct RunOptions {
     /// The directory of `--spool` or `--continue`.
     pub(crate) spool: Option<PathBuf>,
     /// Set if the job is a step of srun.
-    pub step: Option<crate::ui::reporter::SrunStepOptions>,
+    pub step: Option<super::srun_step::SrunStepOptions>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -185,7 +185,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         continues: false,
         requeues: cli.requeue,
         save_cost: cli.cost.save_cost.clone(),
-        rank_map: cli.mpiexec.rank_map.clone(),
+        rank_map: None,
         is_mpiexec: cli.mpiexec.is_used,
         given: super::option_table::given_options(cli),
         hostfile: cli.hosts.hostfile.clone(),

@@ -1,14 +1,14 @@
 //! Collects what an ended job has done, from its directory or from its scheduler and nodes.
 
 use super::earlier_job::{JobScheduler, KnownJob, end_at_scheduler, enter_saved_job};
-use super::results::{done_row, is_done, write_rows};
-use super::store::{Reruns, SavedJob};
-use super::{RerunError, SweepResults, environment};
+use super::{RerunError, environment};
 use crate::naming::JobResolver;
-use crate::prepare::ProcessEnv;
-use crate::prepare::cluster::cluster_job_spec;
+use crate::process_env::ProcessEnv;
 use crate::request::SchedulerChoice;
+use crate::rerun_store::results::{done_row, is_done, write_rows};
+use crate::rerun_store::{Reruns, SavedJob, SweepResults};
 use crate::reuse::RunEnd;
+use crate::scheduler::cluster_job_spec;
 use dc_client::fetch::{LocatedResult, ResultDownloadError, ResultFetcher};
 use dc_client::nodes::{SharedNodeList, SocketNodeConnector};
 use dc_client::report::JobRunState;
@@ -107,7 +107,7 @@ impl<'a> EndedJob<'a> {
             let stored = Spool::resume(directory).map_err(|error| self.unreadable(error))?;
             let job = Job::from_stored(cluster_job_spec(&stored.job), &stored.job, &stored.replay.records);
             let states = job.map_err(|error| self.unreadable(error))?.durable().subtasks.clone();
-            self.end = Some(crate::prepare::end_of_run(&stored.spool, &stored.replay));
+            self.end = Some(RunEnd::of_journal(&stored.spool, &stored.replay));
             return Ok(Some(Remains {
                 record: stored.job,
                 states,

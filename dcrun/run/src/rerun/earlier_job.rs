@@ -3,11 +3,12 @@
 use super::RerunError;
 use super::done_rows::EndedJob;
 use super::environment::{self, Variables};
-use super::store::{self, Reruns, SavedJob};
 use crate::history;
 use crate::naming::{JobResolver, LAST, NamedJob, NamingError, Purpose};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::SchedulerChoice;
+use crate::rerun_store;
+use crate::rerun_store::{Reruns, SavedJob};
 use crate::reuse::RunEnd;
 use dc_client::history::JobLogPath;
 use dc_client::{ClusterError, SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
@@ -26,7 +27,7 @@ pub(super) fn enter_saved_job(
 ) -> Result<SavedJob, RerunError> {
     let text = word.to_string_lossy();
     // The store remembers a job for longer than the job log and the scheduler do.
-    let local = store::jobs_mentioning(&format!("\"uuid\":\"{text}")).pop();
+    let local = rerun_store::jobs_mentioning(&format!("\"uuid\":\"{text}")).pop();
     let job = match local.filter(|job| job.id.is_none() && job.label() == text) {
         Some(job) => Some(job),
         None => find_saved_job(word, sched, at)?,
@@ -42,7 +43,7 @@ fn find_saved_job(
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<Option<SavedJob>, RerunError> {
-    let find = |uuid: JobUuid| store::find(&uuid.to_string());
+    let find = |uuid: JobUuid| rerun_store::find(&uuid.to_string());
     let mut resolver = JobResolver::for_dcrun(sched, at);
     let job = match resolver.resolve(word, Purpose::Repeat) {
         Ok(NamedJob::Identified(job)) => return Ok(find(job.uuid)),
@@ -85,13 +86,13 @@ fn saved_with_number(id: u64, target: &SchedulerTarget) -> Option<SavedJob> {
         let own = environment::for_rerun(job, &[]).and_then(|saved| scheduler_of(job, &saved.variables));
         job.id == Some(id) && matches!(own, Ok(own) if own.display_address() == target.display_address())
     };
-    store::jobs_mentioning(&format!("\"id\":{id},")).into_iter().rfind(is_its_job)
+    rerun_store::jobs_mentioning(&format!("\"id\":{id},")).into_iter().rfind(is_its_job)
 }
 
 /// The latest job of the working directory, if it has left the job log, and if it is known what it has done.
 fn latest_forgotten_job(at: &ProcessEnv) -> Option<SavedJob> {
     let cwd = serde_json::to_string(&JobLogPath::from(at.cwd.as_path())).ok()?;
-    let job = store::jobs_mentioning(&format!("\"cwd\":{cwd},")).pop()?;
+    let job = rerun_store::jobs_mentioning(&format!("\"cwd\":{cwd},")).pop()?;
     // A job that the log still has belongs to another host, where it may be running.
     let is_logged = history::read_job_log_of_all_hosts(at).iter().any(|logged| logged.uuid == job.uuid);
     if job.has_rows && !is_logged { Some(job) } else { None }

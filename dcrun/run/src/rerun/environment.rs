@@ -1,8 +1,8 @@
 //! A rerun has the variables of the earlier job, except those of the login and of an enclosing job.
 
 use super::RerunError;
-use super::store::{SavedJob, write_private};
-use crate::prepare::{ProcessEnv, inherited_variables};
+use crate::process_env::{ProcessEnv, inherited_variables};
+use crate::rerun_store::{SavedJob, write_private};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_client::environment::strip_outer_rank_variables;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ fn file_name(bytes: &[u8]) -> String {
 
 /// Saves this process's variables, once for all jobs that share them. Returns the name of their file.
 pub(super) fn save(directory: &Path) -> Result<String, RerunError> {
-    super::store::make_directory(directory)?;
+    crate::rerun_store::make_directory(directory).map_err(RerunError::file(directory))?;
     let mut bytes = Vec::new();
     for (name, value) in own_variables() {
         bytes.extend([name.as_bytes(), b"=", value.as_bytes(), b"\0"].concat());

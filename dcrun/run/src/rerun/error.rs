@@ -1,6 +1,7 @@
 //! Why a job cannot be rerun.
 
 use crate::naming::NamingError;
+use crate::rerun_store::results::ROWS_REMEDY;
 use dc_client::ClusterError;
 use dc_model::exit;
 use dc_spool::result::RowFileError;
@@ -54,7 +55,7 @@ pub enum RerunError {
     NeedsInput { job: String },
     #[error("cannot use {}: {source}", escaped(path))]
     File { path: PathBuf, source: std::io::Error },
-    #[error("{0}; dcrun --rerun with --all needs no earlier results")]
+    #[error("{0}; {ROWS_REMEDY}")]
     Rows(#[from] RowFileError),
     #[error("cannot read the results of job {job}: {why}; dcrun --rerun {job} --all computes them again")]
     Results { job: String, why: String },

@@ -2,9 +2,10 @@
 
 use super::earlier_job::{JobScheduler, KnownJob};
 use super::launch::{collect_done_work, saved_command};
-use super::store::{self, Reruns, SavedJob};
 use super::{RerunError, RerunOrder, environment};
 use crate::messages::print_message;
+use crate::rerun_store;
+use crate::rerun_store::{Reruns, SavedJob};
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
 use dc_model::cluster::{After, When};
@@ -19,7 +20,7 @@ pub(super) fn rerun_followers(
     order: &RerunOrder,
 ) -> Result<(), RerunError> {
     let Some(earlier_id) = earlier.id else { return Ok(()) };
-    let mut candidates = store::jobs_mentioning("\"dependency\":\"after");
+    let mut candidates = rerun_store::jobs_mentioning("\"dependency\":\"after");
     sort_by_first_submission(&mut candidates);
     let mut reruns = Reruns::read();
     candidates.retain(|job| job.uuid != rerun.uuid && reruns.of(&job.uuid).is_empty());

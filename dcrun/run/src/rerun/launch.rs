@@ -3,11 +3,11 @@
 use super::done_rows::EndedJob;
 use super::earlier_job::{JobScheduler, enter_saved_job};
 use super::environment::{self, Variables};
-use super::store::{Reruns, SavedInput, SavedJob};
-use super::{ORDER_VARIABLE, RerunError, RerunOptions, RerunOrder};
+use super::{RerunError, RerunOrder};
 use crate::cli::DcrunArgs;
-use crate::prepare::ProcessEnv;
+use crate::process_env::{ORDER_VARIABLE, ProcessEnv};
 use crate::request::SchedulerChoice;
+use crate::rerun_store::{RerunOptions, Reruns, SavedInput, SavedJob};
 use crate::reuse::{Change, OutputFile, SourceCheck};
 use clap::CommandFactory;
 use clap::parser::ValueSource;
@@ -139,7 +139,7 @@ pub(super) fn collect_done_work(
         ended.save_done_rows()?;
         if job.repeats_current_rows
             && ended.was_cancelled_without_rows()
-            && let Some(earlier) = job.replaces.as_deref().and_then(super::store::find)
+            && let Some(earlier) = job.replaces.as_deref().and_then(crate::rerun_store::find)
         {
             crate::messages::print_message(&format!(
                 "job {} was cancelled before its --all had done anything, so the results of job {} still count",

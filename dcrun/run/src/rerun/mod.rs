@@ -13,9 +13,6 @@ mod kept_rows;
 mod launch;
 mod order;
 mod recording;
-mod results;
-mod room;
-mod store;
 mod sweep;
 
 pub(crate) use done_rows::write_partial_tables;
@@ -23,11 +20,9 @@ pub(crate) use earlier_job::{end_at_scheduler, renewed_waits};
 pub(crate) use environment::leave_enclosing_job;
 pub use error::RerunError;
 pub(crate) use launch::rerun_job;
-pub use order::{ORDER_VARIABLE, RerunOptions, RerunOrder};
+pub use order::RerunOrder;
 pub use recording::{Recording, row_key};
 pub(crate) use recording::{
-    check_not_replaced, check_resume, copied_files, rerun_command, save_renewed_sources,
+    check_kept_results, check_not_replaced, check_resume, copied_files, rerun_command, save_renewed_sources,
 };
-pub(crate) use results::{SweepResults, check_kept_results, forget_done_rows};
-pub(crate) use store::Reruns;
 pub(crate) use sweep::record_dcrun_job;

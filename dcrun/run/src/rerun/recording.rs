@@ -1,9 +1,10 @@
 //! Saves the command of a new job. In a rerun it also chooses the rows that are kept, and says so.
 
 use super::kept_rows::{KeptRows, RowFate, final_rows};
-use super::store::{self, SavedInput, SavedJob};
-use super::{RerunError, RerunOrder, environment, followers, room};
-use crate::prepare::kernel::program::{commands_in, find_wrapped_program};
+use super::{RerunError, RerunOrder, environment, followers};
+use crate::kernel::program::{commands_in, find_wrapped_program};
+use crate::rerun_store;
+use crate::rerun_store::{SavedInput, SavedJob, room};
 use crate::reuse::{Change, HashedFile, RunEnd, SourceCheck, Sources};
 use dc_client::SchedulerTarget;
 use dc_model::JobUuid;
@@ -14,11 +15,14 @@ use dc_spool::result::{Row, RowFile, RowFileWriter, RowState};
 use dc_starter::restart_files::numbered_restart_files;
 use dc_sys::files::escaped;
 use std::collections::HashSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// A larger file is not taken for a program.
 const SEARCHED_PROGRAM_BYTES_MAX: u64 = 256 << 20;
+const DEFAULT_DAYS: u16 = 30;
 
 /// The key of a row with these values.
 #[must_use]
@@ -45,7 +49,7 @@ pub struct Recording {
     /// The files of `--bcast`.
     sent: Vec<PathBuf>,
     /// The lock that keeps others from rerunning the earlier job too.
-    _claim: Option<std::fs::File>,
+    _claim: Option<File>,
 }
 
 impl Recording {
@@ -53,7 +57,7 @@ impl Recording {
     /// running. That is an error only for a rerun.
     pub fn begin(command: &str, uuid: JobUuid, waits: &Waits) -> Result<Option<Self>, RerunError> {
         let order = RerunOrder::current();
-        let days = store::kept_days()?;
+        let days = kept_days()?;
         if days == 0 && order.is_none() {
             return Ok(None);
         }
@@ -68,8 +72,9 @@ impl Recording {
             _claim: None,
         };
         let Some(order) = order else { return Ok(Some(recording)) };
-        let earlier = store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
-        recording._claim = Some(earlier.claim_rerun()?);
+        let earlier =
+            rerun_store::find(&order.of).ok_or_else(|| RerunError::NotSaved { job: order.of.clone() })?;
+        recording._claim = Some(claim_rerun(&earlier)?);
         recording.job.environment = environment::save(&recording.job.directory)?;
         recording.job.options = order.options.clone();
         recording.job.replaces = Some(order.of.clone());
@@ -137,8 +142,8 @@ impl Recording {
     /// Keeps a script that has come from standard input.
     pub fn add_piped_script(&mut self, text: &[u8]) {
         let path = self.job.file("script");
-        let is_kept =
-            store::make_directory(&self.job.directory).is_ok() && store::write_private(&path, text).is_ok();
+        let is_kept = rerun_store::make_directory(&self.job.directory).is_ok()
+            && rerun_store::write_private(&path, text).is_ok();
         self.job.input = if is_kept { SavedInput::File(path.as_path().into(), 0) } else { SavedInput::Pipe };
     }
 
@@ -174,7 +179,7 @@ impl Recording {
         };
         self.job.has_rows = true;
         let base = match &order.rows_of {
-            Some(uuid) => store::find(uuid),
+            Some(uuid) => rerun_store::find(uuid),
             None => job_before_mistake(earlier, rows),
         };
         let earlier = base.as_ref().unwrap_or(earlier);
@@ -259,9 +264,9 @@ impl Recording {
     }
 
     fn create_rows_file(&self) -> Result<RowFileWriter, RerunError> {
-        store::make_directory(&self.job.directory)?;
+        rerun_store::make_directory(&self.job.directory).map_err(RerunError::file(&self.job.directory))?;
         let replaced = self.job.replaces.as_deref().unwrap_or_default();
-        store::write_private(&self.job.file(room::UNFINISHED), replaced.as_bytes())?;
+        rerun_store::write_private(&self.job.file(room::UNFINISHED), replaced.as_bytes())?;
         Ok(RowFileWriter::create(&self.job.file("rows"))?)
     }
 
@@ -300,7 +305,7 @@ impl Recording {
         self.is_saved = true;
         self.job.environment = environment::save(&self.job.directory).ok()?;
         if self.job.has_rows || Sources::parse(&self.sources).has_files() {
-            store::write_private(&self.job.file("sources"), &self.sources).ok()?;
+            rerun_store::write_private(&self.job.file("sources"), &self.sources).ok()?;
         }
         self.job.append().ok()?;
         if let Some(replaced) = self.job.replaces.as_deref().filter(|_| self.keeps_rows) {
@@ -333,7 +338,7 @@ fn find_python_module(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
 }
 
 fn describe_own_command(command: &str, uuid: JobUuid, waits: &Waits, days: u16) -> Option<SavedJob> {
-    let directory = store::todays_directory(days)?;
+    let directory = rerun_store::todays_directory(days)?;
     Some(SavedJob {
         uuid: uuid.to_string(),
         unix_ms: crate::history::now_unix_ms(),
@@ -368,20 +373,20 @@ fn job_before_mistake(rerun: &SavedJob, today: &[(u32, u128)]) -> Option<SavedJo
     {
         return None;
     }
-    store::find(replaced).filter(|job| job.file("done").exists())
+    rerun_store::find(replaced).filter(|job| job.file("done").exists())
 }
 
 /// The command that reruns a job, if its own is saved.
 pub(crate) fn rerun_command(uuid: &str) -> Option<String> {
-    Some(format!("dcrun --rerun {}", store::find(uuid)?.label()))
+    Some(format!("dcrun --rerun {}", rerun_store::find(uuid)?.label()))
 }
 
 /// Refuses to resume a job that was rerun: it would write its older results over those of the rerun.
 pub(crate) fn check_not_replaced(uuid: JobUuid) -> Result<(), RerunError> {
     let uuid = uuid.to_string();
-    let reruns = store::Reruns::read();
+    let reruns = rerun_store::Reruns::read();
     if let Some(latest) = reruns.of(&uuid).pop()
-        && let Some(job) = store::find(&uuid)
+        && let Some(job) = rerun_store::find(&uuid)
     {
         return Err(RerunError::Replaced { job: job.label(), latest: latest.label() });
     }
@@ -392,7 +397,7 @@ pub(crate) fn check_not_replaced(uuid: JobUuid) -> Result<(), RerunError> {
 pub(crate) fn check_resume(uuid: JobUuid, compares_copies: bool) -> Result<(), RerunError> {
     check_not_replaced(uuid)?;
     if compares_copies
-        && let Some(job) = store::find(&uuid.to_string())
+        && let Some(job) = rerun_store::find(&uuid.to_string())
         && let Some(path) = SourceCheck::changed_program(&job.copied)
     {
         return Err(RerunError::ChangedCopy { job: job.label(), file: escaped(&path).to_string() });
@@ -402,14 +407,44 @@ pub(crate) fn check_resume(uuid: JobUuid, compares_copies: bool) -> Result<(), R
 
 /// The table or script that a job was made from, if its command is saved.
 pub(crate) fn copied_files(uuid: JobUuid) -> Vec<PathBuf> {
-    let job = store::find(&uuid.to_string());
+    let job = rerun_store::find(&uuid.to_string());
     job.iter().flat_map(|job| &job.copied).map(HashedFile::path).collect()
 }
 
 /// Lets a rerun of a resumed job compare with the sources of its latest run.
 pub(crate) fn save_renewed_sources(record: &JobRecord) {
-    if let Some(job) = store::find(&record.uuid.to_string()).filter(|job| job.has_rows) {
+    if let Some(job) = rerun_store::find(&record.uuid.to_string()).filter(|job| job.has_rows) {
         // Like the rest of the store, this must not keep a job from running.
-        let _ = store::write_private(&job.file("sources"), &record.options.sources);
+        let _ = rerun_store::write_private(&job.file("sources"), &record.options.sources);
     }
+}
+
+/// Makes this process the only one that reruns the job, for as long as the returned file is open. A file system
+/// without locks refuses nobody.
+fn claim_rerun(job: &SavedJob) -> Result<File, RerunError> {
+    let path = job.file("lock");
+    let file = File::create(&path).map_err(RerunError::file(path))?;
+    let is_locked = matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock));
+    if is_locked || !rerun_store::Reruns::read().of(&job.uuid).is_empty() {
+        return Err(RerunError::BeingRerun { job: job.label() });
+    }
+    Ok(file)
+}
+
+fn kept_days() -> Result<u16, RerunError> {
+    let given = std::env::var_os("DC_RERUN_DAYS").unwrap_or_default().to_string_lossy().into_owned();
+    if given.is_empty() {
+        return Ok(DEFAULT_DAYS);
+    }
+    given.parse().map_err(|_| RerunError::Days(given))
+}
+
+/// Refuses to resume a rerun that could not merge the rows that it has kept.
+pub(crate) fn check_kept_results(record: &JobRecord) -> Result<(), RerunError> {
+    let options = &record.options;
+    let rows_file = Path::new(OsStr::from_bytes(&options.rows_file));
+    if options.has_kept_rows && !options.merges.is_empty() && !rows_file.exists() {
+        return Err(RerunError::KeptResultsGone);
+    }
+    Ok(())
 }

@@ -1,9 +1,9 @@
 //! Saves a job of dcrun for a rerun. The kept rows of a sweep become subtasks without cells, which never run.
 
-use super::store::SavedInput;
 use super::{Recording, RerunError, row_key};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, SubtaskSource};
+use crate::rerun_store::SavedInput;
 use dc_client::ALLOCATION_VARIABLE;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::job::{FileIdentity, JobRecord, JobSubtasks, OriginalStdin, OutputOpenMode, StdinOption};
@@ -39,7 +39,7 @@ pub(crate) fn record_dcrun_job(
     let is_sweep_of_script = is_sweep && at.var(ALLOCATION_VARIABLE).is_some();
     let is_inside_job = at.var("DC_JOB_UUID").is_some() && !is_sweep_of_script;
     let is_of_program = matches!(&record.options.items, Some(items) if items.is_framed);
-    let is_mpiexec = crate::mpiexec::is_invoked_as_mpiexec(&Vec::from_iter(std::env::args_os()));
+    let is_mpiexec = crate::cli::mpiexec::is_invoked_as_mpiexec(&Vec::from_iter(std::env::args_os()));
     if (is_inside_job || is_of_program || is_mpiexec) && super::RerunOrder::current().is_none() {
         return Ok(None);
     }

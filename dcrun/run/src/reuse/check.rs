@@ -9,8 +9,7 @@ use super::names::{
 };
 use super::pipe::PipedInput;
 use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
-use super::{HashedFile, OutputFile, RunEnd, Sources};
-use crate::prepare::step::StdoutKind;
+use super::{HashedFile, OutputFile, RunEnd, Sources, StdoutKind};
 use dc_model::Subtask;
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_starter::stdio::old_output::epoch_ns;

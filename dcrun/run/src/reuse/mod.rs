@@ -4,6 +4,7 @@
 //! one [`SourceCheck`] what has changed since. Nothing here decides what follows from a change.
 
 mod check;
+mod fingerprint;
 mod members;
 mod names;
 mod output;
@@ -11,9 +12,10 @@ mod pipe;
 mod sources;
 
 pub(crate) use check::{Change, SourceCheck};
+pub(crate) use fingerprint::file_fingerprint;
 pub(crate) use members::{Members, Places};
 pub(crate) use names::{names_in_arguments, names_of_any_subtask, output_name_matches};
-pub(crate) use output::OutputFile;
+pub(crate) use output::{OutputFile, StdoutKind};
 pub(crate) use pipe::peek_piped_input;
 pub use sources::note_sources;
 pub(crate) use sources::{HashedFile, RunEnd, Sources, locate, wait_for_file_clock};

@@ -5,6 +5,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::stat::{SFlag, fstat};
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::io::IsTerminal;
 use std::sync::LazyLock;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -38,5 +39,35 @@ impl OutputFile {
             is_appended: flags.contains(OFlag::O_APPEND),
             has_stderr: matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino),
         })
+    }
+}
+
+/// Where this process's standard output goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum StdoutKind {
+    /// A terminal, the job's output file, or a place that has standard error too.
+    Log,
+    /// A pipe, or a file of its own.
+    Data,
+    /// A file of its own that was opened as by `>>`.
+    AppendedData,
+    /// A device such as /dev/null.
+    Device,
+}
+
+impl StdoutKind {
+    pub(crate) fn of_this_process() -> Self {
+        let Ok(output) = fstat(io::stdout()) else { return Self::Log };
+        let Ok(flags) = fcntl(io::stdout(), FcntlArg::F_GETFL) else { return Self::Log };
+        let flags = OFlag::from_bits_truncate(flags);
+        let has_errors = matches!(fstat(io::stderr()), Ok(errors) if errors.st_ino == output.st_ino);
+        if has_errors || flags.contains(dc_sys::files::JOB_LOG_MARK) || io::stdout().is_terminal() {
+            return Self::Log;
+        }
+        match SFlag::from_bits_truncate(output.st_mode) & SFlag::S_IFMT {
+            SFlag::S_IFCHR => Self::Device,
+            SFlag::S_IFREG if flags.contains(OFlag::O_APPEND) => Self::AppendedData,
+            _ => Self::Data,
+        }
     }
 }

@@ -7,8 +7,11 @@ use super::members::{Members, Places};
 use super::names::{OwnNames, numbered_subtasks, shared_names};
 use super::pipe::PipedInput;
 use dc_client::history::JobLogPath;
+use dc_model::Record;
 use dc_model::job::{FileIdentity, JobRecord, OriginalStdin};
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
+use dc_spool::journal::JobJournalReplay;
+use dc_spool::spool::Spool;
 use dc_sys::hash::identify_file;
 use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -81,6 +84,12 @@ impl RunEnd {
     /// The end of a run that has written this file last.
     pub(crate) fn of_file(path: &Path, was_killed: bool) -> Self {
         Self { time_ns: path.metadata().map_or(0, |file| modified_ns(&file)), was_killed }
+    }
+
+    /// When the latest run of the job in a directory has ended.
+    pub(crate) fn of_journal(spool: &Spool, replay: &JobJournalReplay) -> Self {
+        let has_ended = matches!(replay.records.last(), Some((_, Record::Ended { .. })));
+        Self::of_file(&spool.path().join(dc_spool::layout::journal(replay.epoch)), !has_ended)
     }
 
     /// The end of a job by its scheduler's accounts, which round down.

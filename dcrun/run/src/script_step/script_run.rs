@@ -1,6 +1,6 @@
 //! The run of a batch script of dc that this process is in, as the scheduler knows it.
 
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::signals::{has_received, with_signals_unblocked};
 use dc_client::{
     ClusterError, REQUEST_RETRY_TIMEOUT, SchedulerAddressSource, SchedulerConnection, SchedulerTarget,

@@ -5,13 +5,14 @@ use super::calls::{self, CallIdentity, CommandCalls, Settings, format_settings, 
 use super::script_run::ScriptRun;
 use super::slurm_record::SlurmJobRecord;
 use super::tmpdir::{contains, without_tmpdir_name};
-use super::{file_fingerprint, hash_variables, input_fingerprints, log_of_run};
+use super::{hash_variables, input_fingerprints, log_of_run};
+use crate::kernel::find_kernel;
 use crate::messages;
-use crate::prepare::step::StdoutKind;
-use crate::prepare::{ProcessEnv, find_kernel};
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, RunOptions, Verbosity};
 use crate::reuse::{
-    Members, OutputFile, Places, names_of_any_subtask, output_name_matches, peek_piped_input,
+    Members, OutputFile, Places, StdoutKind, file_fingerprint, names_of_any_subtask, output_name_matches,
+    peek_piped_input,
 };
 use crate::signals::has_received;
 use dc_client::ClusterError;

@@ -2,7 +2,8 @@
 //! sees if the home directory is shared.
 
 use super::calls::open_and_lock;
-use crate::prepare::{ProcessEnv, state_directory};
+use crate::process_env::ProcessEnv;
+use dc_client::history::state_directory;
 use dc_model::cluster::script_run::DoneStep;
 use dc_sys::hash::hash64;
 use std::ffi::OsStr;

@@ -1,7 +1,7 @@
 //! Each run of a script has a new TMPDIR under another name. A step is the same step in both, and goes on in the new one.
 
 use crate::messages;
-use crate::prepare::{JobSetupError, ProcessEnv};
+use crate::process_env::ProcessEnv;
 use dc_model::Subtask;
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
@@ -49,6 +49,10 @@ pub(crate) fn rename_tmpdir(record: &mut JobRecord, at: &ProcessEnv) -> bool {
     *record != before
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("it has worked in the TMPDIR of the script's earlier run, which is gone")]
+pub struct ResultsInOldTmpdir;
+
 /// Prepares a resumed job for this run's TMPDIR. `has_done_subtasks`: whether some would not run again.
 ///
 /// # Errors
@@ -57,12 +61,12 @@ pub(crate) fn follow_tmpdir(
     record: &mut JobRecord,
     has_done_subtasks: bool,
     at: &ProcessEnv,
-) -> Result<(), JobSetupError> {
+) -> Result<(), ResultsInOldTmpdir> {
     let has_renamed_paths = rename_tmpdir(record, at);
     let Some(tmpdir) = at.var(TMPDIR_VARIABLES[0]).map(Path::new) else { return Ok(()) };
     let has_lost_files = is_cwd_in(record, tmpdir) && !are_other_files_stored(record, tmpdir);
     if has_renamed_paths && (has_done_subtasks || has_lost_files) && record.options.merges.is_empty() {
-        return Err(JobSetupError::ResultsInOldTmpdir);
+        return Err(ResultsInOldTmpdir);
     }
     let inside = [tmpdir.as_os_str().as_bytes(), b"/"].concat();
     let is_used = has_renamed_paths || record.env.iter().any(|variable| contains(variable, &inside));

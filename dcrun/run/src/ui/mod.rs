@@ -1,6 +1,4 @@
-//! What dcrun shows: progress, messages, reports and JSON events.
+//! What dcrun shows: plans, reports, and the messages and events of a running job.
 
-pub mod console;
-pub(crate) mod events;
 pub mod reporter;
 pub(crate) mod show;

@@ -1,6 +1,6 @@
 //! The user's X display, as DISPLAY and the authority file describe it.
 
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use dc_node_client::x11::{
     FAMILY_IPV4, FAMILY_IPV6, FAMILY_LOCAL, X11SetupPrefix, find_cookie, setup_message,
 };

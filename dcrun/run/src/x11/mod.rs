@@ -5,10 +5,9 @@ mod display;
 
 pub use display::{DisplayError, UserDisplay};
 
-use super::event_loop::Backend;
-use super::ui::reporter::Reporter;
 use crate::messages::print_message;
 use dc_client::nodes::NodeConnector;
+use dc_client::replica::JobReplica;
 use dc_model::JobUuid;
 use dc_model::cluster::{DataRequest, NodeRow};
 use dc_node_client::blocking::BlockingConn;
@@ -39,37 +38,42 @@ pub(crate) struct X11Tunnels {
     seq: Option<u64>,
 }
 
-/// Opens a tunnel to each node that has got tasks.
-pub(crate) fn update_tunnels(backend: &mut impl Backend) {
-    let step = backend.reporter().run_options.step.as_ref();
-    let Some(forwarding) = step.and_then(|step| step.x11.clone()) else { return };
-    let Some(connector) = backend.node_connector() else { return };
-    let Reporter { x11_tunnels: tunnels, job, record, .. } = backend.reporter();
-    if tunnels.seq.replace(job.seq()) == Some(job.seq()) {
-        return;
-    }
-    let nodes: BTreeSet<u32> = job.all_running_attempts().iter().map(|it| it.node).collect();
-    tunnels.by_node.retain(|node, _| nodes.contains(node));
-    for node in nodes {
-        let Some(row) = job.node(node) else {
-            // A node may be listed only after its first launch.
-            tunnels.seq = None;
-            continue;
-        };
-        if tunnels.by_node.contains_key(&node)
-            || forwarding.node.as_ref().is_some_and(|name| *name != row.name)
-        {
-            continue;
+impl X11Tunnels {
+    /// Opens a tunnel to each node that has got tasks.
+    pub(crate) fn update(
+        &mut self,
+        forwarding: &X11Forwarding,
+        connector: &Arc<dyn NodeConnector>,
+        job: &JobReplica,
+        uuid: JobUuid,
+    ) {
+        if self.seq.replace(job.seq()) == Some(job.seq()) {
+            return;
         }
-        let tunnel = NodeTunnel {
-            job: record.uuid,
-            row: row.clone(),
-            connector: Arc::clone(&connector),
-            display: forwarding.display.clone(),
-            is_wanted: Arc::downgrade(tunnels.by_node.entry(node).or_default()),
-        };
-        if let Err(error) = std::thread::Builder::new().name("x11".to_owned()).spawn(move || tunnel.run()) {
-            print_message(&format!("error: cannot forward X11 from {}: {error}", row.name));
+        let nodes: BTreeSet<u32> = job.all_running_attempts().iter().map(|it| it.node).collect();
+        self.by_node.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            let Some(row) = job.node(node) else {
+                // A node may be listed only after its first launch.
+                self.seq = None;
+                continue;
+            };
+            if self.by_node.contains_key(&node)
+                || forwarding.node.as_ref().is_some_and(|name| *name != row.name)
+            {
+                continue;
+            }
+            let tunnel = NodeTunnel {
+                job: uuid,
+                row: row.clone(),
+                connector: Arc::clone(connector),
+                display: forwarding.display.clone(),
+                is_wanted: Arc::downgrade(self.by_node.entry(node).or_default()),
+            };
+            if let Err(error) = std::thread::Builder::new().name("x11".to_owned()).spawn(move || tunnel.run())
+            {
+                print_message(&format!("error: cannot forward X11 from {}: {error}", row.name));
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use dc_model::cluster::NodeRow;
 use dc_model::slurm;
 use dc_model::syntax::hostlist;
-use dcrun_run::prepare::ProcessEnv;
+use dcrun_run::process_env::ProcessEnv;
 use std::collections::BTreeMap;
 
 const NODES_MAX: usize = 1 << 16;

@@ -7,7 +7,7 @@ use dc_model::cluster::NodeRow;
 use dc_model::slurm::format_per_node_counts;
 use dc_model::syntax::hostlist::natural_sort_key;
 use dcrun_commands::batch::ALWAYS_EXPORTED_VARIABLES;
-use dcrun_run::prepare::ProcessEnv;
+use dcrun_run::process_env::ProcessEnv;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};

@@ -599,7 +599,7 @@ fn files_named_in_documents_exist() {
 
 /// Each event with its fields, from the enum's variants in the code, under their JSON names.
 fn events_in_code() -> BTreeMap<String, WordSet> {
-    let code = read("dcrun/run/src/ui/events.rs");
+    let code = read("dcrun/run/src/events.rs");
     let body = code.split("enum JsonEvent<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
     let mut events: BTreeMap<String, WordSet> = BTreeMap::new();
     let mut last = String::new();
@@ -643,13 +643,13 @@ fn events() {
     let names = |events: &BTreeMap<String, WordSet>| events.keys().cloned().collect::<WordSet>();
     assert_same(
         "events",
-        ("dcrun/run/src/ui/events.rs", &names(&code)),
+        ("dcrun/run/src/events.rs", &names(&code)),
         ("JSON EVENTS of dc-output(7)", &names(&listed)),
     );
     let described = documented_events();
     assert_same(
         "events",
-        ("dcrun/run/src/ui/events.rs", &names(&code)),
+        ("dcrun/run/src/events.rs", &names(&code)),
         ("docs/formats/json-events.md", &names(&described)),
     );
     for (name, fields) in &code {

@@ -281,7 +281,8 @@ impl Backend for ClusterBackend {
             } else {
                 self.reporter.role.detach_message(self.id)
             };
-            self.finish.get_or_insert(RunEnd::Abandoned(farewell, crate::error::map_exit_status(status)));
+            self.finish
+                .get_or_insert(RunEnd::Abandoned(farewell, crate::exit_status::map_exit_status(status)));
         } else if self.is_needed_by_job() {
             self.follower.offer_merge();
         }

@@ -1,45 +1,32 @@
 //! The cluster back end: submits a job to the scheduler and follows it. This process keeps a replica of the job's
 //! durable state, reports it with the same code as a local job, and merges the results.
 
-mod allocation;
 mod backend;
 mod descriptors;
 mod early_gather;
 mod gather_job;
 mod handlers;
-pub(crate) mod hostfile;
-mod idle_cores;
 mod job_directory;
 mod mpi_gather;
 pub(crate) mod node_merge;
 mod output;
-mod pbs;
-mod private_cluster;
 mod results;
 mod resume;
 mod savings;
 mod sharing;
 mod stranded;
 mod submit;
-mod target;
 
-pub use allocation::AllocationStartError;
-pub(crate) use allocation::leave_allocation;
-pub(crate) use pbs::{node_file_path as pbs_node_file_path, without_pbs_threads};
-pub(crate) use private_cluster::{HostfileRequest, read_hostfile};
 pub(crate) use resume::{resume_directory, resume_job};
 pub(crate) use submit::{query_cluster_offer, submit};
 pub use submit::{submit_step, unenforced_memory_warning};
-pub(crate) use target::{
-    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, has_configured_scheduler,
-};
-pub use target::{mark_target_private, socket_of_allocation};
 
 use crate::error::DcrunError;
 use crate::event_loop::{DcrunSession, RunSetup};
 use crate::messages;
 use crate::prepare::cluster::PreparedClusterJob;
 use crate::prepare::{JobSetupError, cluster};
+use crate::scheduler::cluster_job_spec;
 use crate::signals::has_terminal;
 use crate::ui::reporter::AttachRole;
 use crate::{event_loop, prepare};
@@ -171,14 +158,14 @@ pub(crate) fn attach_to_job(
     let inputs = RunInputs::decode(&attached.resource_request.inputs).map_err(invalid)?;
     let (node_request, state) =
         (attached.resource_request.nodes.clone(), attached.resource_request.resume_state.clone());
-    let before = cluster::cluster_job_spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
+    let before = cluster_job_spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
     let prepared = cluster::prepare_attach(record, inputs, before.as_deref(), &mut session.run_options)?;
     let files = prepare::CommandFiles::of_run(&session.run_options, &session.at.cwd);
     // The job's own files were checked at its submission.
     if !files.writes.is_empty() {
         prepare::check_overwrites(&prepared.record, files).map_err(JobSetupError::from)?;
     }
-    let mut session = crate::open_event_stream(session)?;
+    let mut session = event_loop::open_event_stream(session)?;
     session.run_options.keep |=
         attached.resource_request.keep_dirs && !prepared.inputs.shared_directory.is_empty();
     if session.run_options.verbosity > crate::request::Verbosity::Quiet {
@@ -252,9 +239,8 @@ fn follow_job(
         found => found?,
     };
     let copies_dir = merge_copies.as_ref().map_or(&results_dir, |copies| &copies.0).clone();
-    let spec = cluster::cluster_job_spec(record)
-        .resuming_from(&state)
-        .map_err(|error| connection.invalid_answer(error))?;
+    let spec =
+        cluster_job_spec(record).resuming_from(&state).map_err(|error| connection.invalid_answer(error))?;
     let mut replica = JobReplica::new(Arc::new(spec), prepared.prediction.initial_cost_model());
     let cores = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     let slots = (cores / record.options.cores.max(1)).min(record.options.ranks).max(1);

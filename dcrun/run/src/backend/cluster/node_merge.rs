@@ -2,8 +2,8 @@
 
 use super::SchedulerSession;
 use crate::event_loop::DcrunSession;
-use crate::prepare::ProcessEnv;
 use crate::prepare::cluster::PreparedClusterJob;
+use crate::process_env::ProcessEnv;
 use dc_client::ClusterError;
 use dc_client::history::JobLogPath;
 use dc_job::job::DurableSubtaskState;

@@ -38,7 +38,7 @@ pub(crate) fn resume_job(
                 if changes.force { Waits::default() } else { renewed_waits(&scheduler.target, id, waits)? };
             submit_and_follow(session, scheduler, job, (detach || is_single_script, &waits), None)
         }
-        None => Ok(crate::print_already_succeeded(&format!("job {id}"), &session.run_options)),
+        None => Ok(crate::backend::print_already_succeeded(&format!("job {id}"), &session.run_options)),
     }
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn resume_directory(
         }
         ResumeOutcome::Succeeded { name } => {
             scheduler.connection.close();
-            Ok(crate::print_already_succeeded(&name, &session.run_options))
+            Ok(crate::backend::print_already_succeeded(&name, &session.run_options))
         }
     }
 }

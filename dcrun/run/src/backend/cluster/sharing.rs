@@ -58,7 +58,7 @@ pub(super) fn adapt_map(
 ) -> Result<(), RequestError> {
     let cwd = &session.at.cwd;
     let continues = session.run_options.continues;
-    let sending = crate::map::with_programs_sent(job, cwd).filter(|_| !continues);
+    let sending = crate::prepare::map::with_programs_sent(job, cwd).filter(|_| !continues);
     let has_files = matches!(&job.work, SubtaskSource::Pieces(map) if continues || map.has_reducers() || map.has_pipes(cwd));
     if sending.is_none() && !has_files
         || dc_client::enrol_for_nodes(&scheduler.nodes, &mut scheduler.connection, &scheduler.target).is_err()

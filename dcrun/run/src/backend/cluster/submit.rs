@@ -237,7 +237,7 @@ pub(super) fn submit_and_follow(
     (detach, waits): (bool, &Waits),
     spool: Option<&Path>,
 ) -> Result<u8, DcrunError> {
-    let session = crate::open_event_stream(session)?;
+    let session = crate::event_loop::open_event_stream(session)?;
     job.prepared.inputs.notify_command =
         session.run_options.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
     job.prepared.record.options.merge_command.clear();
@@ -308,7 +308,7 @@ fn send_submission(
     (detached, waits): (bool, &Waits),
 ) -> Result<(SchedulerSession, AcceptedSubmission, Option<JobAttachment>), DcrunError> {
     let (run_options, record) = (&session.run_options, &job.prepared.record);
-    super::private_cluster::check_mpi_connectivity(record, &job.node_request, &scheduler.nodes)
+    crate::scheduler::private_cluster::check_mpi_connectivity(record, &job.node_request, &scheduler.nodes)
         .map_err(ClusterError::Hosts)?;
     if !job.files.is_empty() {
         scheduler = scheduler.ensure_enrolled()?;
@@ -408,7 +408,7 @@ fn report_detached_job(
         ));
         output_files_message(record, id).iter().for_each(|text| messages::print_message(text));
     }
-    match crate::ui::console::write_stdout(format!("{id}\n").as_bytes()) {
+    match crate::console::write_stdout(format!("{id}\n").as_bytes()) {
         Ok(()) => Ok(exit::OK),
         Err(e) => Err(JobSetupError::system("write standard output")(e).into()),
     }

@@ -2,8 +2,8 @@
 
 use super::handlers::KILL_TIMEOUT_NS;
 use super::neighbours::NeighbourWarningState;
-use super::starter::StarterConnection;
 use super::{LocalBackend, LocalBackendMessage};
+use crate::starter::StarterConnection;
 use dc_job::job::launch_order::attempt_launch_order;
 use dc_job::job::{GangMember, JobAction, JobEvent};
 use dc_model::wire::{FromStarter, ToStarter};

@@ -1,9 +1,9 @@
 //! Handles the local back end's input: starter messages, journal events and deadlines.
 
-use super::starter::{StarterConnection, StarterDisconnect};
 use super::{LocalBackend, LocalBackendMessage};
 use crate::backend::journal;
-use crate::ui::events;
+use crate::events;
+use crate::starter::{StarterConnection, StarterDisconnect};
 use crate::ui::reporter::{JobControl, Reporter};
 use dc_host::process::syscalls::{ProcessTermination, cpu_affinity};
 use dc_job::job::{JobEvent, next_block_check};

@@ -1,11 +1,11 @@
 //! Ends a local run: shuts down the starter, and keeps or removes the job's directory.
 
 use super::LocalBackend;
-use super::starter::StarterConnection;
 use crate::backend::journal::JournalThread;
 use crate::event_loop::{Backend, OutputDrainState, RunExitSummary};
 use crate::request::Verbosity;
 use crate::signals::with_signals_unblocked;
+use crate::starter::StarterConnection;
 use dc_job::job::SubtaskPhase;
 use dc_model::wire::FromStarter;
 use dc_model::{StopReason, exit};

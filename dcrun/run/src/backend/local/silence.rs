@@ -1,6 +1,5 @@
 //! Notices hangs of a job on this machine.
 
-use crate::history;
 use dc_job::job::Job;
 use dc_job::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit};
 use dc_model::wire::{NodeStacks, SilenceReport, ToStarter, WatchedRanks};
@@ -38,7 +37,8 @@ impl LocalSilences {
         ranks: WatchedRanks,
         stacks: NodeStacks,
     ) -> Vec<ToStarter> {
-        let stacks = PartStacks { title: format!("job {name}"), host: history::local_host_name(), stacks };
+        let stacks =
+            PartStacks { title: format!("job {name}"), host: crate::process_env::local_host_name(), stacks };
         to_messages(self.0.on_stacks(now_ns / 1_000_000, local_part(ranks), &stacks))
     }
 

@@ -1,7 +1,7 @@
 //! Default directories: one per job under the state directory, and the cache.
 
 use crate::prepare::JobSetupError;
-pub(crate) use dc_client::history::state_directory;
+use dc_client::history::state_directory;
 use dc_model::JobUuid;
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! Checks all files that dc will write for a job against all that it reads, and against each other. Files are compared
 //! by what they are, so that neither a link nor another spelling hides one.
 
+use crate::kernel::program;
 use crate::own_descriptor::resolve_descriptor;
-use crate::prepare::kernel::program;
 use crate::request::{NewJobRequest, RunOptions, SubtaskSource};
 use crate::reuse::{Members, Places, locate, names_in_arguments};
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
@@ -69,7 +69,7 @@ impl CommandFiles {
             SubtaskSource::Pieces(map) => map.files.iter().for_each(|file| read("the job's input", file)),
         }
         job.nodes.bcast.iter().for_each(|file| read("a file of --bcast", file));
-        if let Some(sending) = crate::map::with_programs_sent(job, cwd) {
+        if let Some(sending) = crate::prepare::map::with_programs_sent(job, cwd) {
             sending.nodes.bcast.iter().for_each(|file| read("a program of the job", file));
         }
         if let Some(recipe) = job.recipe.as_ref().filter(|name| name.contains('/') || name.ends_with(".toml"))
@@ -293,7 +293,7 @@ fn files_of_pattern(record: &JobRecord, text: &[u8]) -> impl Iterator<Item = Pat
             values.user = dc_client::user_name(nix::unistd::getuid()).into_bytes();
         }
         if pattern.is_per_node() {
-            let host = crate::history::local_host_name();
+            let host = crate::process_env::local_host_name();
             values.host = host.split('.').next().unwrap_or_default().into();
         }
         // A name with the job's number is new, however many of them there are.

@@ -4,8 +4,9 @@
 use super::detached::learn_from_detached_jobs;
 use super::times::{self, SubtaskTimesFile};
 use super::{is_significant_saving, longest_first_makespan_ns};
+use crate::prepare::JobSetupError;
 use crate::prepare::work::has_nested_blocks;
-use crate::prepare::{JobSetupError, ProcessEnv};
+use crate::process_env::ProcessEnv;
 use crate::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_domain::{Domain, HaloSpec, halo_variables};
 use dc_job::cost::{longest_first_order, makespan};

@@ -3,7 +3,7 @@
 use super::cost_directory;
 use super::mesh::{MeshCostFile, scaled_costs, weights_in_mesh_order};
 use super::times::SubtaskTimesFile;
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use dc_domain::file::DomainCoordinates;
 use dc_domain::netcdf::NetCdfAttribute;
 use dc_domain::{Domain, DomainSelection};

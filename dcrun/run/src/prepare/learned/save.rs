@@ -5,7 +5,8 @@ use super::{
     CellCosts, KernelTimingStore, MEAN_SUBTASK_NS_MIN, MeshCostFile, apply, is_significant_saving,
     longest_first_makespan_ns, node_speed_key, now_unix_s,
 };
-use crate::prepare::{JobSetupError, ProcessEnv, work};
+use crate::prepare::{JobSetupError, work};
+use crate::process_env::ProcessEnv;
 use crate::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_client::report::JobReportBuilder;
 use dc_domain::{CellInterpretation, Domain, DomainSelection};

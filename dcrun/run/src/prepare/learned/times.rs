@@ -1,7 +1,7 @@
 //! The times of single subtasks in the last runs of a kernel on one domain or list.
 
 use super::{CostUnit, cost_directory, hash_job_arguments, hash_job_programs};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use dc_client::report::{AttemptLocation, SubtaskTiming};
 use dc_domain::{Domain, effective_cells_hash};
 use dc_job::cost_field;

@@ -3,7 +3,9 @@
 
 use super::recognise::{DetectedMpi, is_mpi_library, recognise};
 use super::wrapped;
-use crate::prepare::{ProcessEnv, container, kernel};
+use crate::kernel;
+use crate::kernel::container;
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, SubtaskSource};
 use std::ffi::{OsStr, OsString};
 use std::io::Read;

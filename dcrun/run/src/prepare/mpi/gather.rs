@@ -2,7 +2,7 @@
 
 use super::recognise::{DetectedMpi, recognise};
 use super::{MpiLauncher, decide_program_launch, wrapped};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::MpiLaunchMode;
 use dc_client::{JobBuilder, new_uuid, run_inputs};
 use dc_model::job::{GangLauncher, JobOptions, JobRecord, JobSubtasks, OutputTarget, RunInputs, StdinSource};

@@ -15,8 +15,10 @@ mod subtask_lists;
 mod use_of_dc;
 mod wrapped;
 
-use super::{JobSetupError, ProcessEnv, container, kernel};
-use crate::error::DcrunError;
+use super::JobSetupError;
+use crate::kernel;
+use crate::kernel::container;
+use crate::process_env::ProcessEnv;
 use crate::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_mpmd_programs};
 use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::NodeMpiHint;
@@ -269,7 +271,7 @@ pub(crate) fn find_mpmd_programs(
     job: &mut NewJobRequest,
     at: &ProcessEnv,
     is_plan: bool,
-) -> Result<(), DcrunError> {
+) -> Result<(), JobSetupError> {
     let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
     let typed = job.clone();
     let find = |name: &OsString| container::find_program(&typed, name, at);
@@ -285,17 +287,17 @@ pub(crate) fn find_mpmd_programs(
             *file = at.cwd.join(&file);
             if file.metadata().is_ok_and(|meta| !meta.is_file()) {
                 let path = file.to_string_lossy().escape_debug().to_string();
-                return Err(JobSetupError::from(MpiSetupError::ProgramDomainNotFile { path }).into());
+                return Err(MpiSetupError::ProgramDomainNotFile { path }.into());
             }
         }
         let name = &part.kernel[0];
-        kernel::check_arguments(&part.kernel[1..]).map_err(JobSetupError::from)?;
+        kernel::check_arguments(&part.kernel[1..])?;
         part.file = match find(name) {
             Err(_) if is_plan => at.cwd.join(name),
-            found => found.map_err(JobSetupError::from)?,
+            found => found?,
         };
     }
-    check_same_mpi(&first, &job.other_programs, at).map_err(JobSetupError::from)?;
+    check_same_mpi(&first, &job.other_programs, at)?;
     Ok(())
 }
 

@@ -4,8 +4,8 @@
 use super::MpiSetupError;
 use super::recognise::needs_library_named;
 use super::wrapped::{self, ProgramSearchPaths};
-use crate::prepare::ProcessEnv;
-use crate::prepare::kernel::program::find_wrapped_program;
+use crate::kernel::program::find_wrapped_program;
+use crate::process_env::ProcessEnv;
 use crate::request::{MpiLaunchMode, NewJobRequest, SubtaskSource};
 use dc_model::job::JobRecord;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 
 use super::recognise::{DetectedMpi, links_mpi, recognise};
 use super::shell_variables::ShellVariableExpander;
-use crate::prepare::kernel;
+use crate::kernel;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;

@@ -2,7 +2,7 @@
 //! not in use, and claims those that the job may use. All under one lock, so that two dcruns that start
 //! together choose different cores.
 
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use dc_host::claims::{
     CLAIM_JOB_NAME_BYTES_MAX, CpuClaimContent, CpuClaimDir, CpuClaimGuard, NeighbourClaim, core_contention,
 };

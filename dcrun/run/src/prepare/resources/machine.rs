@@ -1,8 +1,8 @@
 //! Work that is started early, in parallel with everything else: asking hwloc for the topology takes a
 //! millisecond, and so does starting the starter.
 
-use crate::backend::local::starter::{StarterConnection, StarterExecutable};
 use crate::prepare::JobSetupError;
+use crate::starter::{StarterConnection, StarterExecutable};
 use dc_host::topology::{self, DiscoveredTopology, TopologyCache, TopologyError, TopologySource};
 use dc_model::{JobUuid, Topology};
 use dc_spool::progress::ProgressSlots;

@@ -1,7 +1,8 @@
 //! Lets a pool of fewer workers than cores use the rest of this machine for its tasks' threads.
 
 use crate::prepare::new::OUTER_JOB_VARIABLES;
-use crate::prepare::{JobSetupError, LocalMachine, ProcessEnv};
+use crate::prepare::{JobSetupError, LocalMachine};
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, SubtaskMemory};
 use dc_job::core_pool::count_units;
 use dc_model::CpuBind;

@@ -1,8 +1,10 @@
 //! Decides whether a resume may keep the work of a job's earlier runs, and discards the parts whose input has changed.
 
 use super::BATCH_JOB_VAR_PREFIXES;
+use crate::kernel::container;
 use crate::prepare::files::stdin::detect_original_stdin;
-use crate::prepare::{JobSetupError, ProcessEnv, container, work};
+use crate::prepare::{JobSetupError, work};
+use crate::process_env::ProcessEnv;
 use crate::request::{RunOptions, Verbosity};
 use crate::reuse::{Change, HashedFile, OutputFile, RunEnd, SourceCheck, Sources};
 use crate::script_step::{is_parameter, is_script_requeued};
@@ -265,7 +267,7 @@ pub(super) fn discard_work(
     // A rank of a killed run could still write a checkpoint.
     dc_host::sweep::kill_job_processes(record.uuid)
         .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
-    crate::rerun::forget_done_rows(record);
+    crate::rerun_store::forget_done_rows(record);
     spool.apply_domain_edit(record, outdated, replay)?;
     let mut records = vec![Record::Epoch { epoch: state.epoch + 1 }];
     for &subtask in outdated {

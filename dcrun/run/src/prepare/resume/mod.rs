@@ -7,7 +7,6 @@
 pub(super) mod earlier_work;
 pub(super) mod edited_domain;
 pub(super) mod other_ranks;
-pub(super) mod past_runs;
 pub(super) mod same_job;
 
 use super::files::{broadcast, merge_target, stdin};
@@ -15,9 +14,11 @@ use super::plan::PredictionCores;
 use super::resources::machine::LocalMachine;
 use super::resources::{claim, fit};
 use super::{
-    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction,
-    build_run_inputs, kernel, mpi, work,
+    JobSetupError, OwnedJobDirectory, PreparedJob, ReadyLocalJob, RunPrediction, build_run_inputs, mpi, work,
 };
+use crate::history::past_runs;
+use crate::kernel;
+use crate::process_env::ProcessEnv;
 use crate::request::{RequestError, RunOptions, Verbosity, check_merges, check_time_limit_warning};
 use crate::reuse::{OutputFile, RunEnd};
 use crate::script_step::tmpdir::follow_tmpdir;
@@ -131,7 +132,7 @@ pub(super) fn open_and_lock_job(
             .for_each(|note| crate::messages::print_message(note));
     }
     let stored = record.clone();
-    let job = replay_job(super::cluster::cluster_job_spec(&stored), &stored, &replay, &spool)?;
+    let job = replay_job(crate::scheduler::cluster_job_spec(&stored), &stored, &replay, &spool)?;
     let state = job.durable();
     other_ranks::change_ranks(&mut record, Some(spool.path()), has_done_subtasks, run_options)?;
     let mut to_store = record.clone();
@@ -148,7 +149,7 @@ pub(super) fn open_and_lock_job(
         let with_files = used_attempts(spool.dir()).unwrap_or_default();
         let work = EarlierWork {
             state,
-            end: end_of_run(&spool, &replay),
+            end: RunEnd::of_journal(&spool, &replay),
             env: &stored.env,
             saved: Some(with_files.into_iter().map(|(subtask, _)| subtask).collect()),
         };
@@ -159,12 +160,6 @@ pub(super) fn open_and_lock_job(
         to_store.options.sources.clone_from(&record.options.sources);
     }
     Ok((ResumedSpool { spool, job: record, replay }, to_store))
-}
-
-/// When the latest run of the job in a directory has ended.
-pub(crate) fn end_of_run(spool: &Spool, replay: &JobJournalReplay) -> RunEnd {
-    let has_ended = matches!(replay.records.last(), Some((_, Record::Ended { .. })));
-    RunEnd::of_file(&spool.path().join(dc_spool::layout::journal(replay.epoch)), !has_ended)
 }
 
 /// Applies this run's environment and options to a job's record.
@@ -190,7 +185,7 @@ pub(super) fn apply_run_options(
     }
     run_options.apply_to_job(&mut record.options);
     if !merges.is_empty() {
-        crate::map::check_new_merges(record, merges).map_err(JobSetupError::Request)?;
+        crate::request::map::check_new_merges(record, merges).map_err(JobSetupError::Request)?;
         record.options.merges = new_merge_targets(record, merges, run_options, at)?;
     }
     if run_options.partial {
@@ -232,7 +227,7 @@ pub(super) fn prepare_resumed_run(
     let copied = crate::rerun::copied_files(record.uuid);
     files.reads.extend(copied.into_iter().map(|path| ("the job's list or script", path)));
     super::draft::check_files_of_run(&record, files, run_options, at)?;
-    if !super::container::has_kernel_in_image(&record) {
+    if !crate::kernel::container::has_kernel_in_image(&record) {
         kernel::find_executable(record.kernel.path.as_os_str(), None, Path::new("/"))?;
     }
     let launcher = record

@@ -1,11 +1,13 @@
 //! Checks that the job in the directory of `--continue` is the one that the command line describes.
 
 use super::check_owner;
+use crate::kernel;
 use crate::prepare::files::row_files::mark_columns;
 use crate::prepare::files::stdin::detect_original_stdin;
-use crate::prepare::restart_files::recipe_options;
 use crate::prepare::work::{BuiltSubtasks, build_subtasks, is_mesh};
-use crate::prepare::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs, kernel};
+use crate::prepare::{JobSetupError, LocalMachine, find_mpmd_programs};
+use crate::process_env::ProcessEnv;
+use crate::recipe::load::recipe_options;
 use crate::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource};
 use dc_domain::{DomainSelection, HaloSpec, file};
 use dc_model::args::{SubtaskArgEntry, variable_value};

@@ -2,16 +2,18 @@
 
 use super::Reporter;
 use super::progress_timers::ProgressDue;
+use crate::console::progress::JobProgress;
+use crate::events;
+use crate::events::JsonEvent;
 use crate::history::HistoryWriter;
-use crate::job_report::{FormattedReport, MeasuredRun};
+use crate::measured_run::MeasuredRun;
 use crate::merge::{MergeFailure, MergedTarget};
 use crate::prepare::plan::JobPlan;
 use crate::request::Verbosity;
-use crate::ui::events::JsonEvent;
+use crate::ui::show;
 use crate::ui::show::failure::{AfterFailure, RankFailureMessage};
-use crate::ui::show::progress::JobProgress;
+use crate::ui::show::report::FormattedReport;
 use crate::ui::show::{failure, state};
-use crate::ui::{events, show};
 use dc_client::replica::PlacedAttempt;
 use dc_job::job::{JobPhase, NextRestartPoint, is_retryable};
 use dc_model::format::plural;
@@ -393,7 +395,7 @@ impl Reporter {
     #[must_use]
     pub(crate) fn final_exit_status(&self, status: u8) -> u8 {
         let is_kernels = self.failed_rank_status.is_some_and(|(own, _)| own == status);
-        if is_kernels { status } else { crate::error::map_exit_status(status) }
+        if is_kernels { status } else { crate::exit_status::map_exit_status(status) }
     }
 
     /// Prints the job's report. If all subtasks cost the same, as in four times `hostname`, prints it only on request.
@@ -433,7 +435,7 @@ impl Reporter {
         self.emit_event(|| show::report::report_event(&self.record.subtasks, &report, usage.as_ref()));
         let advised_options = usage.as_ref().map(MeasuredRun::advised_options).unwrap_or_default();
         if let Some(log) = log.filter(|_| report.usable > 0) {
-            log.save_report(formatted, report.runs, usage);
+            log.save_report(formatted.lines, &formatted.json_line, report.runs, usage);
         }
         advised_options
     }

@@ -1,6 +1,6 @@
 //! Counts finished work, and combines it with the ranks' reports into the job's progress.
 
-use crate::ui::show::progress::JobProgress;
+use crate::console::progress::JobProgress;
 use crate::ui::show::state::RunningRankRow;
 use dc_client::replica::{JobReplica, PlacedAttempt};
 use dc_job::job::{DurableJobState, JobSpec, SubtaskPhase};

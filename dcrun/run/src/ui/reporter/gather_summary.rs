@@ -1,7 +1,7 @@
 //! Reports how the results of a cluster job were gathered from its nodes.
 
 use super::Reporter;
-use crate::ui::events::JsonEvent;
+use crate::events::JsonEvent;
 use dc_model::format::{count_with_noun, format_duration};
 use dc_sys::files::escaped;
 use std::path::PathBuf;

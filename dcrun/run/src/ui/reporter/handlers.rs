@@ -3,10 +3,10 @@
 
 use super::progress_timers::ProgressDue;
 use super::{AttemptEndInfo, AttemptFailureInfo, Reporter};
+use crate::events::JsonEvent;
 use crate::merge::exec;
 use crate::request::Verbosity;
 use crate::signals::{SignalAction, suspend_self};
-use crate::ui::events::JsonEvent;
 use crate::ui::show::failure;
 use dc_client::replica::{InconsistentRecordError, PlacedAttempt, ReplicaEndedAttempt};
 use dc_model::cluster::data::NO_REPLICATION_NOTICE;
@@ -80,9 +80,9 @@ impl Reporter {
             Record::GivenUp { why, .. } => self.on_attempt_abandoned(ended, *why),
             Record::Split(split) => self.emit_event(|| JsonEvent::Split {
                 subtask: split.subtask.0,
-                block: crate::ui::events::block_to_json(split.kept.block),
+                block: crate::events::block_to_json(split.kept.block),
                 rest: self.record.subtasks.len() - 1,
-                rest_block: crate::ui::events::block_to_json(split.rest.block),
+                rest_block: crate::events::block_to_json(split.rest.block),
             }),
             Record::Rebalanced(reason) => {
                 let balance = f64::from(reason.imbalance_permille) / 1000.0;

@@ -5,6 +5,7 @@ mod announce;
 mod counters;
 mod gather_summary;
 mod handlers;
+pub(crate) mod items;
 mod lost_checkpoints;
 mod progress_timers;
 mod repeats;
@@ -21,12 +22,12 @@ pub(crate) use handlers::JobControl;
 pub(crate) use progress_timers::ProgressTimers;
 pub(crate) use role::AttachRole;
 pub(crate) use srun_step::poll_srun_step;
-pub use srun_step::{CtrlCPolicy, SrunStepOptions, TaskFailurePolicy};
 pub(crate) use time_limit::poll_time_limit;
 
-use super::console::ConsoleHandle;
-use super::events::JsonEvent;
-use super::{console, events};
+use crate::console;
+use crate::console::ConsoleHandle;
+use crate::events;
+use crate::events::JsonEvent;
 use crate::input::StdinForwarder;
 use crate::merge::{MergeOutcome, exec};
 use crate::request::{RunOptions, Verbosity};
@@ -61,7 +62,7 @@ pub(crate) struct Reporter {
     pub mailbox: Mailbox<ReporterMessage>,
     /// Standard input, if it is forwarded to ranks.
     pub input: Option<StdinForwarder>,
-    pub items: Option<crate::items::ItemPumpHandle>,
+    pub items: Option<items::ItemPumpHandle>,
     pub x11_tunnels: crate::x11::X11Tunnels,
     /// Number of output streams that the console is still reading.
     open_outputs: u32,
@@ -241,8 +242,7 @@ impl Reporter {
 
     #[must_use]
     pub(crate) fn is_output_written(&self) -> bool {
-        self.open_outputs == 0
-            && self.items.as_ref().is_none_or(crate::items::ItemPumpHandle::has_finished_output)
+        self.open_outputs == 0 && self.items.as_ref().is_none_or(items::ItemPumpHandle::has_finished_output)
     }
 
     /// Writes a JSON event, if `--json` was given.

@@ -1,6 +1,6 @@
 //! Timers for the progress display and for `progress` events.
 
-use crate::ui::console::ProgressDisplay;
+use crate::console::ProgressDisplay;
 
 const NS_PER_MS: u64 = 1_000_000;
 const NS_PER_S: u64 = 1000 * NS_PER_MS;

@@ -2,10 +2,10 @@
 //! [`WindDownPlanner`] advises.
 
 use super::{JobControl, Reporter};
-use crate::prepare::ProcessEnv;
+use crate::events::JsonEvent;
+use crate::process_env::ProcessEnv;
 use crate::script_step::script_run::ScriptRun;
 use crate::slurm_job;
-use crate::ui::events::JsonEvent;
 use dc_client::replica::ReplicaEndedAttempt;
 use dc_job::job::JobPhase;
 use dc_job::wind_down::{WindDownAdvice, WindDownPlanner};

@@ -1,7 +1,7 @@
 //! How balanced a job is, in one or two lines.
 
-use super::format::{count_with_noun, format_count};
 use crate::prepare::plan::JobPlan;
+use dc_model::format::{count_with_noun, format_count};
 
 /// Formats the balance and predicted efficiency of a job whose subtasks have costs, and a better number of blocks if
 /// there is one.

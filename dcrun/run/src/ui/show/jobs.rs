@@ -1,8 +1,8 @@
 //! Formats `dcrun --list`: a user's jobs on this machine, as a table or as JSON events.
 
+use crate::events;
+use crate::events::JsonEvent;
 use crate::history::LoggedJob;
-use crate::ui::events;
-use crate::ui::events::JsonEvent;
 use dc_cli::columns::TableColumn;
 use dc_cli::table::render_table;
 use dc_cli::times::{ListingTime, format_rfc3339};

@@ -1,6 +1,6 @@
 //! A warning when a job is predicted to end after its time limit.
 
-use super::format::format_duration;
+use dc_model::format::format_duration;
 use std::time::Duration;
 
 /// Warns if the predicted time exceeds the job's own limit or the end of the Slurm job, whichever is earlier.

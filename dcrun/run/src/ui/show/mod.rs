@@ -5,11 +5,8 @@ pub(crate) mod failure;
 pub(crate) mod jobs;
 pub(crate) mod late;
 pub(crate) mod map;
-pub(crate) mod picture;
 pub(crate) mod plan;
-pub(crate) mod progress;
 pub(crate) mod report;
 pub(crate) mod state;
 
 pub(crate) use dc_host::draw::canvas;
-pub(crate) use dc_model::format;

@@ -1,14 +1,13 @@
 //! A plan as a page of text, or as events. Both are written piece by piece: a plan may have millions of lines.
 
 use super::canvas::TextCanvas;
-use super::format::{count_with_noun, format_count, format_precise_duration, plural};
 use super::{balance, map};
+use crate::events;
+use crate::events::{JsonEvent, PredictionJson};
 use crate::prepare::learned::PredictionSource;
 use crate::prepare::plan::{JobPlan, TimeForecast};
-use crate::ui::events;
-use crate::ui::events::{JsonEvent, PredictionJson};
 use dc_host::topology::DiscoveredTopology;
-use dc_model::format::format_seconds;
+use dc_model::format::{count_with_noun, format_count, format_precise_duration, format_seconds, plural};
 use dc_model::job::JobRecord;
 use dc_model::{CpuBind, CpuSet, Subtask, SubtaskId, Topology, args};
 use dc_sys::files::escaped;

@@ -1,13 +1,16 @@
 //! Formats a job's report, as text and as a JSON event.
 
-use super::format::{count_with_noun, format_count, format_precise_duration, plural};
-use crate::job_report::MeasuredRun;
+use crate::events;
+use crate::events::{JsonEvent, SlowestSubtaskJson};
+use crate::history::SavedReport;
+use crate::job_description::JobDescription;
+use crate::measured_run::{ADVICE_PREFIX, MeasuredRun};
 use crate::prepare::learned::LearnedSplitSaving;
-use crate::ui::events::{JsonEvent, SlowestSubtaskJson};
 use dc_client::report::{
     AttemptLocation, JobRunProgress, JobRunReport, JobRunState, RequestResizeSummary, SlowestSubtask,
     SlownessCause,
 };
+use dc_model::format::{count_with_noun, format_count, format_precise_duration, plural};
 use dc_model::job::{JobRecord, JobSubtasks, MergeKind};
 use dc_model::syntax::size;
 
@@ -325,6 +328,55 @@ pub(crate) fn report_event<'a>(
             core_ratio: slowest.core_per_mille.map(|per_mille| per_mille as f64 / 1000.0),
             why: slowest.cause.word(),
         }),
+    }
+}
+
+/// A job's report in both forms.
+pub(crate) struct FormattedReport {
+    pub lines: Vec<String>,
+    pub json_line: Vec<u8>,
+}
+
+impl FormattedReport {
+    /// The report of a run of dcrun. `node_name` names a cluster's node.
+    #[must_use]
+    pub(crate) fn of_run(
+        record: &JobRecord,
+        report: &JobRunReport,
+        usage: Option<&MeasuredRun>,
+        node_name: &dyn Fn(u32) -> String,
+    ) -> Self {
+        let mut lines = vec![job_status_line(&report.progress)];
+        lines.extend(failure_lines(&record.subtasks, report));
+        if super::failure::is_plain_job(record) {
+            lines.extend(plain_report_lines(&record.subtasks, report));
+        } else {
+            lines.extend(report_lines(&record.subtasks, report, node_name));
+        }
+        lines.extend(balancing_advice(record, report));
+        lines.extend(usage.iter().flat_map(|it| it.lines()));
+        Self {
+            lines,
+            json_line: events::encode_json_line(&report_event(&record.subtasks, report, usage), None),
+        }
+    }
+
+    /// Adds the description: before the advice, which stays the last line, and as the field `job` of the event.
+    pub(crate) fn with_description(mut self, description: &JobDescription) -> Self {
+        let advice = self.lines.pop_if(|line| line.starts_with(ADVICE_PREFIX));
+        self.lines.extend(description.lines());
+        self.lines.extend(advice);
+        // A saved event exists only as JSON text, so the field is appended to that text.
+        if let Some(fields) = self.json_line.strip_suffix(b"}\n") {
+            self.json_line = [fields, format!(",\"job\":{}}}\n", description.to_json()).as_bytes()].concat();
+        }
+        self
+    }
+}
+
+impl From<SavedReport> for FormattedReport {
+    fn from(SavedReport { lines, json_line, .. }: SavedReport) -> Self {
+        Self { lines, json_line: json_line.into_bytes() }
     }
 }
 

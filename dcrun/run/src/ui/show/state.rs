@@ -1,7 +1,7 @@
 //! Formats the status shown at the first Ctrl-C: the job's progress and its running ranks.
 
-use super::format::{format_count, format_duration};
-use super::progress::JobProgress;
+use crate::console::progress::JobProgress;
+use dc_model::format::{format_count, format_duration};
 use dc_model::{Attempt, Rank, SubtaskId};
 
 /// The most running ranks that the status after Ctrl-C lists.
@@ -39,7 +39,11 @@ pub(crate) fn rank_status_lines(progress: &JobProgress, rows: &[RunningRankRow])
         let cells = match row.cells_done {
             Some(done) => format!("{} of {} cells", format_count(done), format_count(row.cells)),
             None => {
-                format!("{} {}", format_count(row.cells), super::format::plural(row.cells, "cell", "cells"))
+                format!(
+                    "{} {}",
+                    format_count(row.cells),
+                    dc_model::format::plural(row.cells, "cell", "cells")
+                )
             }
         };
         lines.push(format!(

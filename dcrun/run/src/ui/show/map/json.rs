@@ -1,8 +1,8 @@
 //! The machine of a plan as an event.
 
 use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, total_planned_cells};
-use crate::ui::events;
-use crate::ui::events::{JsonEvent, MachineCore, MachineDomain, MachineMemory, MachinePackage};
+use crate::events;
+use crate::events::{JsonEvent, MachineCore, MachineDomain, MachineMemory, MachinePackage};
 use dc_host::topology::DiscoveredTopology;
 
 /// Builds the `machine` event, which lists every core.

@@ -1,7 +1,7 @@
 //! Which of a job's programs are the image's, and which of this host's files its container needs.
 
-use super::ProcessEnv;
-use super::kernel::{self, KernelLookupError};
+use super::{KernelLookupError, find_executable};
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, SubtaskSource};
 use dc_model::job::{JobRecord, is_system_directory};
 use std::ffi::OsStr;
@@ -32,7 +32,7 @@ pub(crate) fn find_program(
 ) -> Result<PathBuf, KernelLookupError> {
     match is_in_image(job, name, at) {
         true => Ok(name.into()),
-        false => kernel::find_executable(name, at.var("PATH"), &at.cwd),
+        false => find_executable(name, at.var("PATH"), &at.cwd),
     }
 }
 

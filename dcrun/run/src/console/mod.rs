@@ -2,15 +2,16 @@
 //! commands, so a blocked reader never delays a decision.
 
 mod event_file;
+pub(crate) mod progress;
 mod progress_bar;
 mod streams;
 mod thread;
 
 pub(crate) use event_file::EventFile;
 
-use super::show::progress::JobProgress;
 use dc_sys::mailbox::Mailbox;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use progress::JobProgress;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;

@@ -1,12 +1,19 @@
 //! Chooses the scheduler: from the command line, else `DC_SCHED`, else dc.toml. With none of them, or inside a rank,
 //! the job runs on this machine; in an allocation of several hosts, on all of them.
 
-use super::{allocation, idle_cores, private_cluster};
+pub mod allocation;
+mod idle_cores;
+pub(crate) mod pbs;
+pub(crate) mod private_cluster;
+
 use crate::messages;
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, RunOptions, SchedulerChoice, Verbosity};
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerAddressSource, SchedulerTarget};
 use dc_config::UserDirs;
+use dc_job::job::JobSpec;
+use dc_model::Topology;
+use dc_model::job::JobRecord;
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -135,4 +142,10 @@ pub(crate) fn find_scheduler_for_resume(
         || [ALLOCATION_VARIABLE, "PBS_NODEFILE"].iter().any(|name| at.var(name).is_some());
     let found = if is_in_allocation { find_scheduler(sched, at)? } else { None };
     Ok(found.filter(|target| target.is_private || target.allocation.is_some()))
+}
+
+/// The spec of a job whose ranks a scheduler places.
+#[must_use]
+pub(crate) fn cluster_job_spec(record: &JobRecord) -> JobSpec {
+    JobSpec::from_record(record, Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() })
 }

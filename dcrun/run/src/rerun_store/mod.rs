@@ -1,6 +1,13 @@
-//! The commands of a user's jobs, in the state directory. docs/formats/spool-format.md lists the files.
+//! The store of `--rerun`: the commands of a user's jobs and the results of sweeps, in the state directory.
+//! docs/formats/spool-format.md lists the files.
 
-use super::{RerunError, RerunOptions};
+mod options;
+pub(crate) mod results;
+pub(crate) mod room;
+
+pub use options::RerunOptions;
+pub(crate) use results::{SweepResults, forget_done_rows};
+
 use crate::history::now_unix_ms;
 use crate::reuse::{HashedFile, Sources};
 use dc_client::history::{JobLogPath, state_directory};
@@ -12,13 +19,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const JOBS_FILE: &str = "jobs";
-const DEFAULT_DAYS: u16 = 30;
 const DAY_MS: u64 = 86_400_000;
 
 /// Where a command got its standard input.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum SavedInput {
+pub(crate) enum SavedInput {
     #[default]
     Unused,
     Pipe,
@@ -27,7 +33,7 @@ pub(super) enum SavedInput {
 
 /// One line of a day's file of jobs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct SavedJob {
+pub(crate) struct SavedJob {
     pub uuid: String,
     pub unix_ms: u64,
     /// The job's number, if its scheduler outlives it.
@@ -83,18 +89,6 @@ impl SavedJob {
         self.directory.join(format!("{}.{extension}", self.uuid))
     }
 
-    /// Makes this process the only one that reruns the job, for as long as the returned file is open. A file system
-    /// without locks refuses nobody.
-    pub fn claim_rerun(&self) -> Result<File, RerunError> {
-        let path = self.file("lock");
-        let file = File::create(&path).map_err(RerunError::file(path))?;
-        let is_locked = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
-        if is_locked || !Reruns::read().of(&self.uuid).is_empty() {
-            return Err(RerunError::BeingRerun { job: self.label() });
-        }
-        Ok(file)
-    }
-
     pub fn append(&self) -> io::Result<()> {
         // The first newline ends a line that a crash has torn.
         let line = [&b"\n"[..], &serde_json::to_vec(self)?, b"\n"].concat();
@@ -126,24 +120,16 @@ fn day_directories() -> Vec<(u64, PathBuf)> {
     days
 }
 
-pub(super) fn kept_days() -> Result<u16, RerunError> {
-    let given = std::env::var_os("DC_RERUN_DAYS").unwrap_or_default().to_string_lossy().into_owned();
-    if given.is_empty() {
-        return Ok(DEFAULT_DAYS);
-    }
-    given.parse().map_err(|_| RerunError::Days(given))
-}
-
-pub(super) fn todays_directory(kept_days: u16) -> Option<PathBuf> {
+pub(crate) fn todays_directory(kept_days: u16) -> Option<PathBuf> {
     Some(root_directory()?.join((now_unix_ms() / DAY_MS + u64::from(kept_days)).to_string()))
 }
 
 /// Makes a day's directory, if it is new, and then removes those that have expired.
-pub(super) fn make_directory(directory: &Path) -> Result<(), RerunError> {
+pub(crate) fn make_directory(directory: &Path) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(RerunError::file(directory))?;
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     for (last_day, expired) in day_directories() {
         if last_day < now_unix_ms() / DAY_MS {
             let _ = fs::remove_dir_all(expired);
@@ -153,7 +139,7 @@ pub(super) fn make_directory(directory: &Path) -> Result<(), RerunError> {
 }
 
 /// Writes a file that only its owner can read, and that appears whole.
-pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), dc_sys::files::FileError> {
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), dc_sys::files::FileError> {
     let directory = dc_sys::files::OpenDir::open(path.parent().unwrap_or(path))?;
     let mut file = directory.new_file(0o600)?;
     file.append(bytes)?;
@@ -161,7 +147,7 @@ pub(super) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), dc_sys::fil
 }
 
 /// The saved jobs whose lines contain this text, oldest first.
-pub(super) fn jobs_mentioning(text: &str) -> Vec<SavedJob> {
+pub(crate) fn jobs_mentioning(text: &str) -> Vec<SavedJob> {
     let finder = memchr::memmem::Finder::new(text);
     let mut jobs = Vec::new();
     for (_, directory) in day_directories() {
@@ -178,7 +164,7 @@ pub(super) fn jobs_mentioning(text: &str) -> Vec<SavedJob> {
     jobs
 }
 
-pub(super) fn find(uuid: &str) -> Option<SavedJob> {
+pub(crate) fn find(uuid: &str) -> Option<SavedJob> {
     jobs_mentioning(uuid).into_iter().rfind(|job| job.uuid == uuid)
 }
 
@@ -200,7 +186,7 @@ impl Reruns {
     }
 
     /// The reruns of a job, and their own reruns, oldest first.
-    pub(super) fn of(&self, uuid: &str) -> Vec<&SavedJob> {
+    pub(crate) fn of(&self, uuid: &str) -> Vec<&SavedJob> {
         let mut chain = Vec::new();
         let mut latest = uuid;
         for job in &self.0 {

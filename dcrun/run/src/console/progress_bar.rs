@@ -1,6 +1,6 @@
 //! The terminal progress bar. This is the only file that uses indicatif.
 
-use crate::ui::show::progress::JobProgress;
+use super::progress::JobProgress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// A progress bar on standard error, which must be a terminal.

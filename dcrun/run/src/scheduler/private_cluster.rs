@@ -2,17 +2,19 @@
 //! scheduler for this dcrun alone, and a node on each host. These daemons exit whenever dcrun does, because dcrun holds
 //! the write end of their stdin.
 
-use super::hostfile::{self, HOSTFILE_BYTES_MAX, ParsedHostfile};
 use super::pbs;
-use crate::prepare::{ProcessEnv, container, kernel};
-use crate::request::NewJobRequest;
-use crate::{messages, signals};
+use crate::hostfile::{ParsedHostfile, read_hostfile};
+use crate::kernel;
+use crate::kernel::container;
+use crate::messages;
+use crate::process_env::ProcessEnv;
+use crate::request::{HostfileRequest, NewJobRequest};
+use crate::signals;
 use dc_model::cluster::{NodeRequest, NodeRow};
 use dc_model::job::JobRecord;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
@@ -25,18 +27,6 @@ const PBS_AGENTS: [&str; 2] = ["pbs_tmrsh", "pbsdsh"];
 static UNREACHABLE_HOST_PAIR: OnceLock<String> = OnceLock::new();
 /// The total number of cores of the enclosing PBS job, if it has several hosts.
 static PBS_CORES: OnceLock<u32> = OnceLock::new();
-
-/// The host file, remote shell and minimum number of hosts that the command line asks for.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct HostfileRequest {
-    pub file: PathBuf,
-    /// The hosts, if they have been read already.
-    pub listed: Option<ParsedHostfile>,
-    /// The remote shell given with `--agent`, which overrides `DC_AGENT`.
-    pub agent: Option<String>,
-    /// The minimum number of hosts that must start; 0 means all.
-    pub hosts_min: u32,
-}
 
 /// Starts dc's daemons on the hosts of a host file, and returns the scheduler's socket. An error says why they did not
 /// start.
@@ -130,21 +120,6 @@ pub(crate) fn check_mpi_connectivity(
         "the job cannot start: {gap}, and the ranks of an MPI job connect to each other; open the firewall between \
          the hosts, or keep to one with -N 1 (up to {most} cores)"
     ))
-}
-
-pub(crate) fn read_hostfile(path: &Path) -> Result<ParsedHostfile, String> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(HOSTFILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let why = match read {
-        Err(error) => error.to_string(),
-        Ok(_) if bytes.len() as u64 > HOSTFILE_BYTES_MAX => format!("longer than {HOSTFILE_BYTES_MAX} bytes"),
-        // A comment may be in any code page; a name is ASCII.
-        Ok(_) => match hostfile::parse(&dc_model::syntax::text::FileText::decode(&bytes).lossy()) {
-            Ok(file) => return Ok(file),
-            Err(why) => why,
-        },
-    };
-    Err(format!("{}: {why}", path.display()))
 }
 
 fn launch_daemons(

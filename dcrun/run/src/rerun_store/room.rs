@@ -1,20 +1,19 @@
 //! The room that sweeps' results take in the store. A result is there once, with the latest rerun that keeps it, and
 //! the results of all sweeps have a bound. Nothing is taken from a sweep that runs or has failed.
 
-use super::store;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The bound on the files of the sweeps that have succeeded. The others get no more results beyond the same amount.
-pub(super) const STORE_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const STORE_BYTES_MAX: u64 = 1 << 30;
 /// The store is measured about once for each this many bytes that it gains, since that reads all its directories.
 const MEASURE_INTERVAL_BYTES: u64 = 1 << 20;
 /// A smaller sweep goes last: its rows would be computed again for next to no room.
 const SMALL_BYTES: u64 = 64 << 10;
 /// The extension of the file that marks a sweep until it succeeds. It has the uuid of the job that the sweep reruns.
-pub(super) const UNFINISHED: &str = "unfinished";
+pub(crate) const UNFINISHED: &str = "unfinished";
 
 struct StoredSweep {
     rows_file: PathBuf,
@@ -60,7 +59,7 @@ fn remove_sweep(rows_file: &Path) -> bool {
 }
 
 /// Whether a sweep that has failed may add its results.
-pub(super) fn has_room_for_failure(rows_file: &Path, bytes: u64, bytes_max: u64) -> bool {
+pub(crate) fn has_room_for_failure(rows_file: &Path, bytes: u64, bytes_max: u64) -> bool {
     if !is_measure_due(rows_file, bytes) {
         return true;
     }
@@ -70,15 +69,15 @@ pub(super) fn has_room_for_failure(rows_file: &Path, bytes: u64, bytes_max: u64)
 }
 
 /// Removes the rows of a job whose rerun has all that is still wanted of them, and those of the jobs before it.
-pub(super) fn release_replaced(uuid: &str) {
-    let mut next = store::find(uuid);
+pub(crate) fn release_replaced(uuid: &str) {
+    let mut next = super::find(uuid);
     while let Some(job) = next.filter(|job| remove_sweep(&job.file("rows"))) {
-        next = job.replaces.as_deref().and_then(store::find);
+        next = job.replaces.as_deref().and_then(super::find);
     }
 }
 
 /// Notes that a sweep has succeeded, and removes the oldest such sweeps until the rest fits.
-pub(super) fn on_succeeded(rows_file: &Path, bytes_max: u64) {
+pub(crate) fn on_succeeded(rows_file: &Path, bytes_max: u64) {
     let marker = rows_file.with_extension(UNFINISHED);
     let Ok(replaced) = fs::read_to_string(&marker) else { return };
     if !replaced.is_empty() {

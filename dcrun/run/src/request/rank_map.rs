@@ -1,12 +1,50 @@
 //! How many ranks an mpiexec starts, and on which hosts. Both can be told only when the nodes and their cores are known.
 
-use super::hosts::{HostSlots, ListedHosts, is_this_host, short_name};
+use crate::process_env::local_host_name;
 use crate::request::{COUNT_MAX, NewJobRequest};
 use dc_model::args;
 use dc_model::cluster::{NodeRequest, NodeRow};
 use dc_model::job::JobRecord;
 use dc_model::task_layout::{self, TaskRuns};
 use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct HostSlots {
+    /// The node's name, without a user.
+    pub name: String,
+    /// `None`: one for each core.
+    pub slots: Option<u32>,
+}
+
+impl HostSlots {
+    pub(crate) fn has_name(&self, name: &str) -> bool {
+        short_name(&self.name) == short_name(name)
+    }
+}
+
+/// The hosts that the command line names.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct ListedHosts {
+    /// The hosts of programs that name none.
+    pub all: Vec<HostSlots>,
+    pub of_programs: Vec<Vec<HostSlots>>,
+    /// Whether the lists are read as MPICH's Hydra does, and not as Open MPI does.
+    pub is_hydras: bool,
+}
+
+impl ListedHosts {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.of_programs.iter().all(Vec::is_empty)
+    }
+}
+
+fn short_name(name: &str) -> &str {
+    name.split('.').next().filter(|_| name.parse::<std::net::IpAddr>().is_err()).unwrap_or(name)
+}
+
+pub(crate) fn is_this_host(name: &str) -> bool {
+    matches!(name, "localhost" | "127.0.0.1") || short_name(name) == short_name(&local_host_name())
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RankOrder {
@@ -32,23 +70,23 @@ pub(crate) enum RanksPerHost {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RankMap {
-    pub(super) listed: ListedHosts,
+    pub listed: ListedHosts,
     /// The hosts of the enclosing batch job, which count if none are listed.
-    pub(super) allocated: Vec<HostSlots>,
+    pub allocated: Vec<HostSlots>,
     /// Whether each program has a number of ranks.
-    pub(super) has_count: Vec<bool>,
-    pub(super) per_host: Option<RanksPerHost>,
-    pub(super) order: RankOrder,
+    pub has_count: Vec<bool>,
+    pub per_host: Option<RanksPerHost>,
+    pub order: RankOrder,
     /// Whether a program without a number of ranks takes all cores of this machine, and not just one.
-    pub(super) fills_slots: bool,
+    pub fills_slots: bool,
     /// Whether a rank takes a listed slot for each of its cores, as with dc's `-c`.
-    pub(super) slots_are_cores: bool,
+    pub slots_are_cores: bool,
     /// Whether a host keeps all of its slots, even if it lacks the cores of `PE` for them.
-    pub(super) slots_may_exceed_cores: bool,
-    pub(super) spreads_over_sockets: bool,
-    pub(super) forbids_oversubscription: bool,
+    pub slots_may_exceed_cores: bool,
+    pub spreads_over_sockets: bool,
+    pub forbids_oversubscription: bool,
     /// Whether the ranks are a gang that can span nodes. Otherwise they are only counted.
-    pub(super) places_ranks: bool,
+    pub places_ranks: bool,
 }
 
 /// The nodes that a job may use.

@@ -1,7 +1,7 @@
 //! The hosts and cores of a PBS job.
 
-use super::hostfile::ParsedHostfile;
-use crate::prepare::ProcessEnv;
+use crate::hostfile::ParsedHostfile;
+use crate::process_env::ProcessEnv;
 use std::process::{Command, Stdio};
 
 fn positive_env_number(at: &ProcessEnv, name: &str) -> Option<u32> {

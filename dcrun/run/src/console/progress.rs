@@ -1,6 +1,6 @@
 //! A job's progress, as numbers and as text.
 
-use super::format::{count_with_noun, format_count, format_duration, format_percent, plural};
+use dc_model::format::{count_with_noun, format_count, format_duration, format_percent, plural};
 
 /// A snapshot of a job's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -1,6 +1,6 @@
 //! The results of a sweep across its reruns: those that a merge takes from earlier jobs, and those that it saves.
 
-use super::{RerunError, room};
+use super::room;
 use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_merge::{MergePart, TableMergeInput};
 use dc_model::SubtaskId;
@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 /// A job with more results than this does not copy them into the user's state directory unasked.
 const SAVED_BYTES_MAX: u64 = 256 << 20;
+/// What the user can do if a file of rows is unusable.
+pub(crate) const ROWS_REMEDY: &str = "dcrun --rerun with --all needs no earlier results";
 
 #[derive(Debug)]
 pub(crate) struct SweepResults {
@@ -76,7 +78,7 @@ impl SweepResults {
     }
 
     /// Saves the rows that are done. A row whose result is missing or damaged is left to the rerun.
-    pub(super) fn save(&self, results: Option<&ResultStore>) -> Result<(), RowFileError> {
+    pub(crate) fn save(&self, results: Option<&ResultStore>) -> Result<(), RowFileError> {
         let mut writer = RowFileWriter::create(&self.rows_file.with_extension("done"))?;
         for part in &self.done {
             let row = done_row(part.subtask.0);
@@ -123,16 +125,6 @@ impl SweepResults {
     }
 }
 
-/// Refuses to resume a rerun that could not merge the rows that it has kept.
-pub(crate) fn check_kept_results(record: &JobRecord) -> Result<(), RerunError> {
-    let options = &record.options;
-    let rows_file = Path::new(OsStr::from_bytes(&options.rows_file));
-    if options.has_kept_rows && !options.merges.is_empty() && !rows_file.exists() {
-        return Err(RerunError::KeptResultsGone);
-    }
-    Ok(())
-}
-
 /// Removes the saved rows of a job whose resume computes some of them again.
 pub(crate) fn forget_done_rows(record: &JobRecord) {
     if !record.options.rows_file.is_empty() {
@@ -142,16 +134,16 @@ pub(crate) fn forget_done_rows(record: &JobRecord) {
     }
 }
 
-pub(super) fn is_done(state: &DurableSubtaskState) -> bool {
+pub(crate) fn is_done(state: &DurableSubtaskState) -> bool {
     matches!(state.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed)
 }
 
-pub(super) fn done_row(number: u32) -> Row {
+pub(crate) fn done_row(number: u32) -> Row {
     Row { key: number.into(), number, state: RowState::Done }
 }
 
 /// Writes a file of rows that have no results.
-pub(super) fn write_rows(path: &Path, rows: impl IntoIterator<Item = Row>) -> Result<(), RowFileError> {
+pub(crate) fn write_rows(path: &Path, rows: impl IntoIterator<Item = Row>) -> Result<(), RowFileError> {
     let mut writer = RowFileWriter::create(path)?;
     for row in rows {
         writer.push(row)?;

@@ -1,13 +1,13 @@
 //! The console thread's loop: reads commands and rank output, and writes them out.
 
+use super::progress::JobProgress;
 use super::progress_bar::TerminalProgressBar;
 use super::streams::ConsoleStreams;
 use super::{ConsoleCommand, ConsoleEvent, ConsoleOptions, EventSink, ProgressDisplay};
+use crate::events;
+use crate::events::JsonEvent;
 use crate::messages;
 use crate::request::StreamRedirects;
-use crate::ui::events;
-use crate::ui::events::JsonEvent;
-use crate::ui::show::progress::JobProgress;
 use dc_cli::times::ListingTime;
 use dc_model::wire::{FrameBuffer, OutputFrame};
 use dc_starter::stdio::label;

@@ -1,9 +1,12 @@
 //! Finds the kernel's file as a shell would: a name with a slash is a path, and any other is searched in PATH.
 
-pub(super) mod descriptors;
-pub(super) mod interpreter;
+pub(crate) mod container;
+mod descriptors;
+pub(crate) mod interpreter;
 pub(crate) mod program;
 
+use crate::process_env::ProcessEnv;
+use crate::request::NewJobRequest;
 use dc_model::exit;
 use nix::unistd::{AccessFlags, access};
 use std::ffi::{OsStr, OsString};
@@ -75,6 +78,15 @@ impl KernelLookupError {
             _ => exit::CANNOT_EXECUTE,
         }
     }
+}
+
+pub(crate) fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, KernelLookupError> {
+    let name = match job.kernel.first() {
+        Some(name) => name.as_os_str(),
+        None => OsStr::new(""),
+    };
+    check_arguments(job.kernel.get(1..).unwrap_or_default())?;
+    container::find_program(job, name, at)
 }
 
 /// Finds the kernel's executable and returns its absolute path. A relative path is resolved from `cwd`, which is

@@ -1,6 +1,6 @@
 //! dcrun's `--json` events, one object per line. This file defines all events and fields; see docs/formats/json-events.md.
 
-use crate::job_report::MeasuredRun;
+use crate::measured_run::MeasuredRun;
 use dc_model::{CpuSet, GridBlock, Outcome, Restart};
 use serde::Serialize;
 

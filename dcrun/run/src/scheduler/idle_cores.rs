@@ -1,7 +1,7 @@
 //! Warns when a Slurm or PBS job reserved several cores per task, but single-core ranks leave them idle.
 
 use super::{allocation, pbs, private_cluster};
-use crate::prepare::ProcessEnv;
+use crate::process_env::ProcessEnv;
 use crate::request::NewJobRequest;
 use crate::slurm_job;
 use dc_model::CpuSet;

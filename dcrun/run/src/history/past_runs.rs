@@ -1,6 +1,6 @@
 //! Reads the past runs of a job from its directory. Takes no lock: of a running job it sees what is on disk.
 
-use crate::prepare::{JobSetupError, ProcessEnv};
+use crate::process_env::ProcessEnv;
 use dc_client::report::JobReportBuilder;
 use dc_model::job::JobRecord;
 use dc_spool::job::{self};
@@ -18,12 +18,8 @@ use std::path::Path;
 pub(crate) fn read_job_report_data(
     directory: &Path,
     at: &ProcessEnv,
-) -> Result<(JobRecord, JobReportBuilder, bool), JobSetupError> {
-    let path = at.cwd.join(directory);
-    let dir = match OpenDir::open(&path) {
-        Err(error) if error.is_not_found() => return Err(JobSetupError::NoJobToReport { dir: path }),
-        other => other.map_err(SpoolError::File)?,
-    };
+) -> Result<(JobRecord, JobReportBuilder, bool), SpoolError> {
+    let dir = OpenDir::open(&at.cwd.join(directory)).map_err(SpoolError::File)?;
     let mut record = job::load(&dir).map_err(SpoolError::Job)?;
     let replay = journal::read_whole_journal(&dir, record.uuid)
         .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;

@@ -1,11 +1,14 @@
 //! Host files of mpirun and mpiexec, and those that PBS writes: a host a line, with the number of its slots.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
 
 /// Maximum number of hosts in a host file. Each host needs a local process and three threads while the job runs.
 pub(crate) const HOSTS_MAX: usize = 4096;
 /// Size limit of a host file.
-pub(crate) const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
+const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
 pub(crate) const NO_HOSTS_ERROR: &str = "the file lists no hosts: write one on each line";
 const HOST_NAME_BYTES_MAX: usize = 64;
 const HOST_SLOTS_MAX: u32 = 1 << 20;
@@ -114,6 +117,21 @@ fn check_host_name(name: &str) -> Result<(), String> {
     Err(format!(
         "{name} is not a valid host name: [USER@]HOST, each 1 to {HOST_NAME_BYTES_MAX} letters, digits, dots, hyphens"
     ))
+}
+
+pub(crate) fn read_hostfile(path: &Path) -> Result<ParsedHostfile, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(HOSTFILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let why = match read {
+        Err(error) => error.to_string(),
+        Ok(_) if bytes.len() as u64 > HOSTFILE_BYTES_MAX => format!("longer than {HOSTFILE_BYTES_MAX} bytes"),
+        // A comment may be in any code page; a name is ASCII.
+        Ok(_) => match parse(&dc_model::syntax::text::FileText::decode(&bytes).lossy()) {
+            Ok(file) => return Ok(file),
+            Err(why) => why,
+        },
+    };
+    Err(format!("{}: {why}", path.display()))
 }
 
 #[cfg(test)]
