@@ -103,7 +103,10 @@ fn deliver(server: &HostPort, message: MailMessage) -> Result<(), String> {
         }
     }
     // After the time limit the mail has been reported as failed.
-    if !accepted.is_empty() && began.elapsed() < SEND_TIMEOUT {
+    if began.elapsed() >= SEND_TIMEOUT {
+        return Err("no answer in time".to_owned());
+    }
+    if !accepted.is_empty() {
         let text = MailMessage { to: accepted, ..message }
             .into_text(from, &host)
             .map_err(|error| error.to_string())?;

@@ -182,7 +182,7 @@ impl Starter {
         let request = StdioRequest {
             key,
             launch: &entry.launch,
-            is_from_save: entry.restart_checkpoint.is_some() || self.file_watches.starts_from_files(key),
+            is_from_save: entry.restart_checkpoint.is_some() || self.file_watches.has_earlier_files(key),
             is_first_run: self.scripts.is_first_run(job, &self.table, key),
             wants_terminal: job.hello.options.output_is_terminal
                 || !job.hello.options.output_is_data

@@ -276,8 +276,9 @@ impl RestartFileWatches {
         None
     }
 
-    pub fn starts_from_files(&self, key: AttemptKey) -> bool {
-        self.get(key).is_some_and(|watch| matches!(watch.start, StartPoint::Files(_)))
+    /// Whether an attempt has restart files, even if it may not go on from them.
+    pub fn has_earlier_files(&self, key: AttemptKey) -> bool {
+        self.get(key).is_some_and(|watch| watch.start != StartPoint::Beginning)
     }
 
     pub fn is_any_running(&self) -> bool {
