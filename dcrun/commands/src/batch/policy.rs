@@ -13,7 +13,7 @@ pub struct PolicyOptions {
     #[arg(short = 'q', long, value_name = "QOS")]
     pub qos: Option<String>,
     /// Run on the nodes of this reservation
-    #[arg(long, value_name = "RESERVATION")]
+    #[arg(long, alias = "res", value_name = "RESERVATION")]
     pub reservation: Option<String>,
     /// Hold these licenses while it runs: matlab:2,ansys
     #[arg(short = 'L', long, value_name = "LICENSES")]

@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn dcs_own_options_make_no_abbreviation_of_slurm_ambiguous() {
-        assert_eq!(options("#SBATCH --ch d\n").unwrap().chdir.as_deref(), Some("d"));
+        let it = options("#SBATCH --ch d --res r\n").unwrap();
+        assert_eq!([&it.chdir, &it.policy.reservation].map(Option::as_deref), ["d", "r"].map(Some));
     }
 
     #[test]
