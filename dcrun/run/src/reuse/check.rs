@@ -4,14 +4,13 @@
 //! between the beginning and the end of its run. That is not enough for a file that several independent subtasks name.
 
 use super::members::{Members, Places};
-use super::names::{
-    OwnNames, file_of_subtask, output_name_matches, reads_own_stdin, shared_names, stdin_name,
-};
+use super::names::{OwnNames, file_of_subtask, reads_own_stdin, shared_names, stdin_name};
 use super::pipe::PipedInput;
 use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
 use super::{HashedFile, OutputFile, RunEnd, Sources, StdoutKind};
 use dc_model::Subtask;
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
+use dc_starter::restart_files::RestartFileNames;
 use dc_starter::stdio::old_output::epoch_ns;
 use dc_sys::files::escaped;
 use std::collections::{HashMap, HashSet};
@@ -59,6 +58,7 @@ pub(crate) struct SourceCheck<'a> {
     end: RunEnd,
     /// The device and inode of the files that are compared by their content, or that dc writes.
     no_inputs: Vec<(u64, u64)>,
+    pub(crate) restart_files: RestartFileNames,
     /// For each name that was looked up, the name of its first file that has changed.
     known: HashMap<PathBuf, Option<PathBuf>>,
     own_names: OwnNames<'a>,
@@ -100,6 +100,7 @@ impl<'a> SourceCheck<'a> {
             earlier,
             end,
             no_inputs,
+            restart_files: RestartFileNames::new(record.options.node.restart_files.as_deref()),
             known: HashMap::new(),
             names_of_all: own_names.of_all(),
             own_names,
@@ -319,7 +320,9 @@ impl<'a> SourceCheck<'a> {
     fn input_file(&self, name: &Path) -> Option<(PathBuf, Metadata)> {
         let path = locate(self.record, name);
         let file = path.metadata().ok().filter(Metadata::is_file)?;
-        let is_input = !self.no_inputs.contains(&(file.dev(), file.ino())) && !self.is_restart_file(name);
+        let spellings = [name, &path, path.strip_prefix(&self.record.cwd).unwrap_or(name)];
+        let is_restart_file = spellings.iter().any(|it| self.restart_files.contains(it));
+        let is_input = !self.no_inputs.contains(&(file.dev(), file.ino())) && !is_restart_file;
         is_input.then_some((path, file))
     }
 
@@ -349,11 +352,6 @@ impl<'a> SourceCheck<'a> {
     fn is_mapper(&self, name: &Path, file: &Metadata) -> bool {
         let is_script = SCRIPT_EXTENSIONS.iter().any(|ending| name.extension() == Some(ending.as_ref()));
         self.record.options.declining_status.is_some() && (is_script || file.mode() & 0o111 != 0)
-    }
-
-    fn is_restart_file(&self, name: &Path) -> bool {
-        let Some(files) = &self.record.options.node.restart_files else { return false };
-        files.patterns.iter().any(|pattern| output_name_matches(pattern.as_bytes(), name))
     }
 }
 

@@ -262,7 +262,7 @@ pub(super) fn file_of_subtask(
     may_be_name(&file).then(|| OsString::from_vec(file).into())
 }
 
-/// Whether a name has the text that a pattern of `-o` or `--checkpoint-files` has before and after its placeholders.
+/// Whether a name has the text that a pattern of `-o` has before and after its placeholders.
 pub(crate) fn output_name_matches(pattern: &[u8], name: &Path) -> bool {
     let name = name.as_os_str().as_bytes();
     let Some(first) = pattern.iter().position(|byte| b"%*?[{".contains(byte)) else { return name == pattern };

@@ -1,10 +1,11 @@
-//! Finds the restart files that are named by the number of a subtask, before a job starts.
+//! Finds the restart files of a job's subtasks, before the job starts.
 
 use super::glob::{ANY_RANK, FileGlob, FilePatterns};
+use crate::restart_files::rules::matched_file::FileStamp;
 use dc_model::job::RestartFileOptions;
 use dc_model::syntax::pattern::PatternValues;
 use dc_model::{Rank, SubtaskId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// For each number, an existing file that a subtask or array task with that number would start from. Returns `None` if
@@ -14,14 +15,45 @@ pub fn numbered_restart_files(options: &RestartFileOptions, cwd: &Path) -> Optio
     if options.names_checkpoint() {
         return None;
     }
+    let patterns = patterns_of(options.patterns.iter().filter(|typed| FileGlob::is_per_subtask(typed)))?;
+    let mut files = BTreeMap::new();
+    for file in patterns.list(cwd).into_iter().filter(|file| !file.is_empty_directory) {
+        if let Some(number) = file.rank {
+            files.insert(number, file.matched);
+        }
+    }
+    Some(files)
+}
+
+/// The names of the restart files of all subtasks.
+pub struct RestartFileNames(Option<FilePatterns>);
+
+impl RestartFileNames {
+    #[must_use]
+    pub fn new(options: Option<&RestartFileOptions>) -> Self {
+        Self(options.and_then(|options| patterns_of(options.patterns.iter())))
+    }
+
+    #[must_use]
+    pub fn contains(&self, name: &Path) -> bool {
+        let name = name.to_string_lossy();
+        self.0.iter().any(|patterns| patterns.match_path(&name, FileStamp::default()).is_some())
+    }
+
+    /// The numbers of the subtasks that have a restart file. `None` stands for a file without a number.
+    #[must_use]
+    pub fn owners(&self, cwd: &Path) -> BTreeSet<Option<u32>> {
+        let files = self.0.iter().flat_map(|patterns| patterns.list(cwd));
+        files.filter(|file| !file.is_empty_directory).map(|file| file.rank).collect()
+    }
+}
+
+/// Returns `None` if no pattern is known before the job has a number.
+fn patterns_of<'a>(typed: impl Iterator<Item = &'a String>) -> Option<FilePatterns> {
     let any = || b"*".to_vec();
     let values = PatternValues { name: any(), user: any(), host: any(), ..PatternValues::default() };
     let mut patterns = Vec::new();
-    for typed in &options.patterns {
-        let Ok(pattern) = FileGlob::placeholders(typed) else { continue };
-        if pattern.is_per_job() || !FileGlob::is_per_subtask(typed) {
-            continue;
-        }
+    for pattern in typed.flat_map(|typed| FileGlob::placeholders(typed)).filter(|it| !it.is_per_job()) {
         // Without `%T` or `%a`, an independent subtask has its number in the place of the rank.
         let rank = if pattern.is_per_subtask() { Rank(0) } else { ANY_RANK };
         if let Ok(expanded) = pattern.expand(&values, rank, SubtaskId(ANY_RANK.0)) {
@@ -31,13 +63,5 @@ pub fn numbered_restart_files(options: &RestartFileOptions, cwd: &Path) -> Optio
     if patterns.is_empty() {
         return None;
     }
-    let mut files = BTreeMap::new();
-    for file in FilePatterns::parse(&patterns, None).ok()?.list(cwd) {
-        if let Some(number) = file.rank
-            && !file.is_empty_directory
-        {
-            files.insert(number, file.matched);
-        }
-    }
-    Some(files)
+    FilePatterns::parse(&patterns, None).ok()
 }

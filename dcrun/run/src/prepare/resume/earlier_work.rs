@@ -102,10 +102,12 @@ impl EarlierWork<'_> {
         if let Some(path) = SourceCheck::changed_program(programs).or_else(|| changed_mesh(record)) {
             return Err(Change::File(path).into());
         }
+        // A program goes on from its own files even if dc has stored none of them.
+        let owners = sources.restart_files.owners(&record.cwd);
         // A batch script without a save runs from its first line, and its steps look after themselves.
         if record.options.array.is_none() && record.submitted_script().is_some() {
-            let has_save = record.options.failure.has_restart_files
-                || self.state.subtasks.iter().any(|entry| entry.checkpoints.is_some());
+            let has_save =
+                !owners.is_empty() || self.state.subtasks.iter().any(|entry| entry.checkpoints.is_some());
             return match sources.shared_change(&[]).filter(|_| has_save) {
                 Some(change) => Err(change.into()),
                 None => Ok(Vec::new()),
@@ -131,7 +133,9 @@ impl EarlierWork<'_> {
                 continue;
             }
             let mut is_kept = may_be_finished && is_finished(entry);
-            if is_kept || self.has_checkpoint(id, entry) {
+            let has_own_files =
+                entry.attempt > Attempt(0) && (owners.contains(&None) || owners.contains(&Some(number)));
+            if is_kept || has_own_files || self.has_checkpoint(id, entry) {
                 has_work = true;
                 if let Some(change) = subtask.and_then(|subtask| sources.own_change(number, subtask)) {
                     if !self.can_repeat(record, entry) {

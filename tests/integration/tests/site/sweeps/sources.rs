@@ -456,3 +456,16 @@ fn a_forgotten_job_leaves_no_files() {
         desk.output(&format!("{results} || true")).is_empty().then_some(())
     });
 }
+
+#[test]
+fn a_script_with_a_save_is_not_resumed_on_another_argument_file() {
+    let desk = Desk::on_cluster();
+    desk.dir.write("job", "#!/bin/sh\ncat $1 >state; until [ -e go ]; do sleep 0.05; done\n");
+    desk.output(
+        "echo 1 >setup; dcbatch --checkpoint-files state job setup
+        until find $(dirname $DC_CONFIG) -name '*.ckpt' | grep -q .; do sleep 0.05; done
+        dccancel 1; dcctl wait 1 || true",
+    );
+    desk.run("touch go; sleep 0.02; echo 22 >setup; dcrun --resume 1", 125)
+        .assert_stderr(&["setup has changed"]);
+}
