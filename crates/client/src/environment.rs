@@ -130,7 +130,7 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_BCAST_FILES",
     "DC_GANG",
     "DC_PROGRESS",
-    dc_sys::oom::OOM_KILLS_VARIABLE,
+    "DC_OOM_KILLS",
     "DC_NOTIFY_JOB",
     "DC_NOTIFY_NAME",
     "DC_NOTIFY_STATE",

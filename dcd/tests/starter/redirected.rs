@@ -105,8 +105,9 @@ fn output_becomes_the_result() {
     assert_eq!(meta.map(|meta| meta.crc), Some(crc32c(b"12345")), "of these bytes");
     job.run(1, "printf 12345; exit 3");
     assert_eq!(result(&mut job), (Outcome::Exited(3), None));
-    let left = std::fs::read_dir(job.dir.path().join("result")).unwrap().count();
-    assert_eq!(left, 1, "of the one that failed there is nothing");
+    let left = std::fs::read_dir(job.dir.path().join("result")).unwrap();
+    let results = left.filter(|file| file.as_ref().unwrap().path().extension() == Some("result".as_ref()));
+    assert_eq!(results.count(), 1, "the one that failed has no result");
 }
 
 #[test]

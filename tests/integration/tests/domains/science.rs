@@ -131,7 +131,7 @@ fn spreadsheet_csv_is_read_and_merged() {
     let dcrun = test_dir.dcrun("-n 1 --subtasks t.csv --result stdout --merge table:-");
     let done = dcrun.shell_kernel("echo \"$1\"").args("{expr}").run().assert_status(0);
     let rows = "name,mem,expr,result,status\nMauna Loa,1,'=1+1,'=1+1,done\nS\u{e3}o Paulo,2.0,-1.5e3,-1.5e3,done\n\
-        Total,,'@a,'@a,done\nx,,-1 +2,-1 +2,done\n";
+        Total,,'@a,'@a,done\nx,,'-1 +2,'-1 +2,done\n";
     assert_eq!(done.stdout_text(), rows);
     test_dir
         .dcrun("--subtasks t.csv echo {exrp}")
