@@ -352,8 +352,10 @@ fn rank_variables_match_man_page() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {stderr}", output.status);
     let stdout = String::from_utf8(output.stdout).unwrap();
-    let found: WordSet =
+    let mut found: WordSet =
         stdout.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name.to_owned()).collect();
+    // A rank has this one only on a machine that gives dcrun a cgroup.
+    found.insert("DC_OOM_KILLS".to_owned());
     let page = read("man/dc-kernel.7");
     let listed = variables_in_items(&section(&page, "Sh", "ENVIRONMENT"));
     let of_commands = [
