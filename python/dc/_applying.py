@@ -11,6 +11,7 @@ from typing import Any, Callable, Dict, Iterator, List, NoReturn, Optional, Set
 
 from . import _caches, _handles, _unpack
 from ._context import Setting
+from ._handle_states import States, agree, states_of
 from ._own_files import is_own_source
 
 _ABSENT = object()
@@ -39,6 +40,8 @@ class WorkerSettings:
         self._seen: Dict[str, Optional[Setting]] = {}
         # By module: the checksums that its attributes had after the import.
         self._imported: Dict[str, Dict[str, Any]] = {}
+        # By attribute: what its handles told after the import. Tasks may have changed them since.
+        self._states: Dict[str, States] = {}
         # What settings have replaced, for the case that the caller takes them back.
         self._replaced: Dict[str, Any] = {}
         # The checksums of the values that have taken their places.
@@ -66,9 +69,9 @@ class WorkerSettings:
         from ._own_modules import DEFINED, Attributes, checksum_of
 
         for key, value in Attributes(sys.modules[module]).values.items():
-            # The inside of a handle changes by mere use.
+            # The checksum of a handle changes by mere use.
             if _handles.at_import(key) and key not in self._given:
-                if not _handles.are_imported(key, value):
+                if not _handles.are_imported(key, value) or states_of(_handles.at_import(key)) != self._states.get(key):
                     yield key
             elif value is not DEFINED and checksum_of(value) != self._given.get(key, self._imported[module].get(key)):
                 yield key
@@ -86,7 +89,7 @@ class WorkerSettings:
     def _import(self, module: types.ModuleType, execute: Callable[[types.ModuleType], None]) -> None:
         """Settings wait for the end of the outermost import, since they may refer to any of its modules."""
         # A worker that imports none of the user's modules starts sooner without this one.
-        from ._own_modules import DEFINED, Attributes, checksum_of
+        from ._own_modules import DEFINED, Attributes, checksum_of, handles_in
 
         loading = self._loading
         if loading is not None:
@@ -104,6 +107,7 @@ class WorkerSettings:
             for loaded in loading:
                 values = Attributes(loaded).values
                 self._imported[loaded.__name__] = {key: None if it is DEFINED else checksum_of(it) for key, it in values.items()}
+                self._states.update((key, states_of(handles_in(it))) for key, it in values.items() if _handles.at_import(key))
             # A module may add itself to a list of another, in which the caller's value has it already.
             for container, contents in containers:
                 container.clear()
@@ -143,6 +147,8 @@ class WorkerSettings:
                 self._bind(key, _ABSENT)
         elif setting is None or setting == Setting():
             self._restore(key)
+        elif key in self._states and not agree(setting.handle_states, self._states[key]):
+            self._missing[key] = "its position or contents may differ from those after an import"
         elif setting.failure:
             self._keep_own(key, setting)
         elif setting.checksum is None or setting.checksum != self._imported[module].get(key) or key in self._replaced:

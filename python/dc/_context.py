@@ -24,6 +24,8 @@ class Setting(NamedTuple):
     origin: str = ""
     # With a failure: whether the value's handles are those of the caller's import. The checksum then has only their names.
     has_imported_handles: bool = False
+    # What the value's handles tell of their insides, as `_handle_states.States`.
+    handle_states: Dict[Tuple[int, str], Any] = {}
 
 
 class Context(NamedTuple):

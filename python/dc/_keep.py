@@ -24,6 +24,7 @@ from typing import Any, Dict, List, Optional, Sequence, Set, Tuple
 from . import _caches, _changes, _named_files, _pack, _proxies, _reads, _thread_values, _unpack
 from ._calls import Backend
 from ._chunks import name_of
+from ._handle_states import state_of
 from ._inputs import Inputs
 from ._map import Results
 from ._own_files import is_users, is_users_module
@@ -200,8 +201,8 @@ class Digest(_ReleasedDigest):
         if of_thread is not NotImplemented:
             return [kind.__name__, *(self._lenient(part) for part in of_thread[1:] if part)]
         if isinstance(obj, io.IOBase) and not isinstance(obj, (io.BytesIO, io.StringIO)) or kind.__module__ in _UNPICKLED:
-            # What stands beside a file or a lock still counts.
-            return [kind.__name__]
+            # What stands beside a file or a lock still counts, and so does what has been done to a handle.
+            return [kind.__name__, *(fact for fact in state_of(obj).items() if fact[1] not in (0, []))]
         if kind is types.ModuleType and is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None)):
             self._seen[id(obj)] = obj
         elif isinstance(obj, type) and is_users_module(obj.__module__):

@@ -11,8 +11,9 @@ from typing import Any, Dict, List, Optional, Tuple
 from . import _caches, _handles
 from ._context import Context, Setting
 from ._globals import Dependencies, Globals, PackedSetting
+from ._handle_states import States, states_of
 from ._own_files import is_own_source
-from ._own_modules import DEFINED, Attributes, Handles, checksum_of
+from ._own_modules import DEFINED, Attributes, Handles, checksum_of, handles_in
 from ._pack import Blob
 from ._watch import Watch, is_immutable_type, is_named
 
@@ -45,6 +46,8 @@ class ModuleSettings:
         self._module_count = 0
         self._watch = Watch()
         self._dependencies: Optional[Dependencies] = None
+        # For each setting with handles that tell of their insides: its handles, and what they have told.
+        self._handles: Dict[str, Tuple[List[Any], States]] = {}
         self._packed: Dict[str, PackedSetting] = {}
         self._settings: Dict[str, Setting] = {}
         self._contexts: Optional[Tuple[Context, Context]] = None
@@ -69,6 +72,8 @@ class ModuleSettings:
             return with_settings
 
     def _holds(self) -> bool:
+        if any(states_of(handles) != states for handles, states in self._handles.values()):
+            return False
         return self._watch.holds() and (self._dependencies is None or self._dependencies.holds())
 
     def _scan(self) -> None:
@@ -90,16 +95,24 @@ class ModuleSettings:
                 else:
                     values[key] = value
         packed, self._dependencies = self._graph.pack_settings(values)
+        watched = {}
         for key, new in packed.items():
-            if key in self._packed and self._packed[key].version is new.version:
+            is_same = key in self._packed and self._packed[key].version is new.version
+            # A value that could be packed may have handles too, since cloudpickle takes a text file for its contents.
+            handles = [] if is_same and key not in self._handles else handles_in(values[key])
+            states = states_of(handles)
+            if states:
+                watched[key] = handles, states
+            if is_same and self._settings[key].handle_states == states:
                 settings[key] = self._settings[key]._replace(definitions=new.definitions)
             elif new.failure:
                 is_imported = _handles.are_imported(key, values[key])
                 checksum = checksum_of(values[key], Handles.NAMED if is_imported else Handles.KNOWN)
-                settings[key] = Setting(checksum, failure=new.failure, has_imported_handles=is_imported)
+                settings[key] = Setting(checksum, failure=new.failure, has_imported_handles=is_imported, handle_states=states)
             else:
-                settings[key] = Setting(checksum_of(values[key]), new.definitions)
+                settings[key] = Setting(checksum_of(values[key]), new.definitions, handle_states=states)
         settings.blobs = [blob for new in packed.values() for blob in new.blobs]
+        self._handles = watched
         self._packed = packed
         self._settings = settings
         self._watch = watch

@@ -64,6 +64,9 @@ def is_immutable_type(kind: Any) -> bool:
 @functools.lru_cache(maxsize=1024)
 def is_transparent_type(kind: Any) -> bool:
     for base in kind.__mro__:
+        # The members of a connection change with every statement, also with those that ask for its state.
+        if base.__module__ == "sqlite3":
+            return False
         if base not in _TRANSPARENT:
             if not base.__flags__ & _HEAP_TYPE_FLAG or not _PICKLING_METHODS.isdisjoint(vars(base)):
                 return False

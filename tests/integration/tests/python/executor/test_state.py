@@ -388,23 +388,87 @@ class State(test_scripts.ScriptCase):
         """
         self.prints(script, "[] | base link numbers links store ask | base numbers links store ask | base numbers links ask")
 
+    def test_a_handle_that_was_changed_in_place_is_not_taken_for_that_of_the_import(self) -> None:
+        (self.place / "data").write_text("a\nb\n")
+        self.write_module("""
+            import logging, queue, sqlite3, tempfile, threading, zipfile
+            rows, restored, asked, shared, pending, temporary, named = map(sqlite3.connect, [":memory:"] * 3 + list("abcd"))
+            for _base in (rows, asked, shared, pending): _base.execute("CREATE TABLE IF NOT EXISTS t (x)")
+            del _base
+            cursor, writer = rows.cursor(), shared.cursor()
+            moved, lines, closed, log, scratch = open("data"), open("data"), open("data"), open("log", "a"), tempfile.NamedTemporaryFile()
+            numbers, jobs, event, lock = (it for it in [1, 2]), queue.Queue(), threading.Event(), threading.Lock()
+            logger, archive, nested = logging.getLogger("own"), zipfile.ZipFile("data.zip"), {"file": open("data", "rb")}
+        """)
+        script = """
+            import sqlite3, zipfile
+            from concurrent.futures import ThreadPoolExecutor
+            with zipfile.ZipFile("data.zip", "w") as archive: archive.write("data")
+            import own
+            def refused(pool):
+                return [name for name in vars(own) if pool.submit(lambda name: bool(getattr(own, name)), name).exception()]
+            def fill(): own.rows.execute("INSERT INTO t VALUES (1)"), own.rows.commit()
+            pool = Executor(1)
+            own.asked.execute("SELECT * FROM t").fetchall(), own.writer.execute("INSERT INTO t VALUES (1)"), own.shared.commit()
+            own.log.write("x"), own.closed.close(), own.archive.read("data")
+            print(refused(pool))
+            fill()
+            print(*ThreadPoolExecutor().submit(refused, pool).result())
+            own.rows.backup(own.restored), own.pending.execute("INSERT INTO t VALUES (1)"), own.temporary.execute("CREATE TEMP TABLE t (x)")
+            own.named.row_factory = sqlite3.Row
+            own.moved.seek(2), next(own.lines), own.scratch.write(b"x"), next(own.numbers), own.jobs.put(1), own.event.set(), own.nested["file"].read()
+            print(*refused(pool))
+            own.moved.seek(0)
+            print(pool.submit(lambda: own.moved.read(1)).result())
+            pool.shutdown()
+            print(Executor(1, initializer=fill).submit(lambda: own.rows.execute("SELECT * FROM t").fetchall()).result())
+        """
+        changed = "rows restored pending temporary named cursor moved lines scratch numbers jobs event nested"
+        self.prints(script, f"[] | rows cursor | {changed} | a | [(1,)]")
+
+    def test_a_connection_does_not_make_each_submit_pack_the_settings_again(self) -> None:
+        self.write_module("import sqlite3\nBASE = sqlite3.connect(':memory:')")
+        script = """
+            import own
+            from unittest import mock
+            pool = Executor(1)
+            for _ in range(3): pool.submit(int).result()
+            with mock.patch("dc._settings.ModuleSettings._scan") as scan:
+                print(pool.submit(int).result(), scan.call_count)
+        """
+        self.prints(script, "0 0")
+
+    def test_a_kept_result_is_not_used_after_a_change_in_a_handle(self) -> None:
+        self.write_module("FILE = open(__file__)\ndef read(count): return FILE.read(count)")
+        script = """
+            import own
+            pool = Executor(1)
+            print(*pool.map(own.read, [4], keep="kept"))
+            own.FILE.seek(7)
+            try: print(*pool.map(own.read, [4], keep="kept"))
+            except RuntimeError as error: print(str(error).split()[2])
+        """
+        self.prints(script, "FILE | own.FILE")
+
     def test_a_module_from_before_dc_keeps_the_handles_that_can_be_compared(self) -> None:
         self.write_module("""
             import ctypes, socket, sqlite3, threading
             same, other, memory, filled = map(sqlite3.connect, ["a", "a", ":memory:", ":memory:"])
             event, log, library, link = threading.Event(), open("log", "a"), ctypes.CDLL("libm.so.6"), socket.socket()
+            moved = open(__file__)
         """)
         script = """
             import own, sqlite3
             own.other = sqlite3.connect("b")
             own.filled.execute("CREATE TABLE t (x)")
+            own.moved.seek(1)
             from dc import Executor
             pool = Executor(1)
-            names = "same other memory filled event log library link".split()
+            names = "same other memory filled event log library link moved".split()
             print(*(name for name in names if pool.submit(lambda name: repr(getattr(own, name)), name).exception()))
         """
         with mock.patch.object(test_scripts, "PRELUDE", ""):
-            self.prints(script, "other filled link")
+            self.prints(script, "other filled link moved")
 
     def test_every_change_to_a_long_bound_list_is_undone(self) -> None:
         script = """
