@@ -26,13 +26,13 @@ def write_settings(directory: Path) -> None:
     context = ModuleSettings(Globals(store)).add_to(Context([], None, {}, False, 0, 0, [], b"", {}))
     decimals = sys.modules["decimal"].getcontext() if "decimal" in sys.modules else None
     with open(directory / _FILE, "wb") as file:
-        pickle.dump((context.settings, [blob.data for blob in blobs], decimals), file, 5)
+        pickle.dump((context.settings, [blob.data for blob in blobs], decimals, sys.argv), file, 5)
 
 
 def follow_settings(directory: Path) -> None:
     """A worker calls this before it imports any of the user's modules."""
     with open(directory / _FILE, "rb") as file:
-        settings, blobs, decimals = pickle.load(file)
+        settings, blobs, decimals, sys.argv[:] = pickle.load(file)
     if decimals is not None:
         sys.modules["decimal"].setcontext(decimals)
     if settings:

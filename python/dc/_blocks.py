@@ -24,7 +24,7 @@ from ._block_settings import write_settings
 from ._block_task import LABELLED, BlockTask, as_dataset, numpy, write_task, xarray
 from ._inputs import Inputs
 from ._keep import Digest
-from ._reads import VARIABLE, Observer, Versions
+from ._reads import ARGUMENTS, VARIABLE, Observer, Versions
 from ._versions import is_within
 from ._shared import follow_trusted
 
@@ -140,7 +140,7 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Tu
     kept = json.loads(inputs_file.read_text()) if inputs_file.exists() else {"function": "", "record": [], "decimals": decimals}
     if kept_call != call and kept["function"] != function:
         raise ValueError(f"keep={directory} has blocks of another function or mask, or another halo: remove it, or name another")
-    inputs = Inputs(str(directory), os.environ, whole.module_files().values())
+    inputs = Inputs(str(directory), os.environ, sys.argv, whole.module_files().values())
     names = whole.named_paths() | _named_files.paths_in([task.function, task.args, task.kwargs], LABELLED)
     stored = inputs.record = {(kind, name): version for kind, name, version in kept["record"]}
     # A caller that was killed has left reports, and the variables that it had are known only as a whole.
@@ -148,6 +148,8 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Tu
         inputs.add({key: version for key, version in read.items() if key[0] != VARIABLE})
         if any(key[0] == VARIABLE and key not in stored for key in read):
             stored[VARIABLE, ""] = kept["environment"]
+        if (VARIABLE, ARGUMENTS) in read:
+            stored.setdefault((VARIABLE, ARGUMENTS), kept["arguments"])
         for name in names:
             if any(is_within(path, inputs.path(name)) for path in written):
                 inputs.add_output(name)
@@ -158,7 +160,8 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Iterator[Tu
     def save() -> None:
         record = [[*key, version] for key, version in inputs.record.items()]
         new = directory / "inputs.new"
-        new.write_text(json.dumps({"function": function, "record": record, "environment": inputs.version((VARIABLE, "")), "decimals": decimals}))
+        variables = {"environment": inputs.version((VARIABLE, "")), "arguments": inputs.version((VARIABLE, ARGUMENTS))}
+        new.write_text(json.dumps({"function": function, "record": record, "decimals": decimals, **variables}))
         new.replace(inputs_file)
         for path in directory.glob("reads-*"):
             path.unlink()

@@ -147,6 +147,7 @@ class Backend(abc.ABC):
     counts_calls: bool
     # The variables with which workers start.
     environment: Mapping[str, str]
+    arguments: List[str]
 
     def context(self) -> Optional[Context]:
         """For a call that is submitted at this moment. None in a task, whose own context is passed on."""
@@ -155,6 +156,10 @@ class Backend(abc.ABC):
     @abc.abstractmethod
     def initializer(self) -> Any:
         """The function and arguments that workers have started with."""
+
+    @abc.abstractmethod
+    def sent_globals(self) -> List[str]:
+        """The names of those that workers may have from earlier calls."""
 
     @abc.abstractmethod
     def abort(self, future: _future.Future) -> bool:

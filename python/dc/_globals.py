@@ -280,6 +280,9 @@ class Globals:
                     references[key] = place.part.number, place.position
         return references
 
+    def names(self) -> List[str]:
+        return list(self._known)
+
     def _begin(self) -> None:
         self._is_unchanged = {}
         if self._module_count != len(sys.modules):

@@ -103,6 +103,7 @@ class Hub(Backend):
         }
 
         self.environment = dict(os.environ)
+        self.arguments = list(sys.argv)
         self._process = _job.start(workers, options)
         self._wakeups, self._waker = os.pipe()
         self._thread = threading.Thread(target=self._run, name="dc executor", daemon=True)
@@ -127,6 +128,9 @@ class Hub(Backend):
     def initializer(self) -> Any:
         parts = _frames.split_call(self._initializer.data) if self._initializer.data else ()
         return [_unpack.without_definitions(part, lambda key: self._blobs.find([key])[0].data) for part in parts]
+
+    def sent_globals(self) -> List[str]:
+        return self._globals.names()
 
     def takes_calls(self) -> bool:
         return not self._is_closed and self._broken is None
@@ -406,7 +410,7 @@ class Hub(Backend):
         worker.reloads = _changes.reloads()
         self._outbox.send(NOTE, number, greeting)
         package = getattr(sys.modules["__main__"], "__package__", None)
-        facts = self.token, worker.rank.node, self._workers.expected_ranks, self.counts_calls, sys.argv, package
+        facts = self.token, worker.rank.node, self._workers.expected_ranks, self.counts_calls, self.arguments, package
         context: Any = self._initializer.context
         self._outbox.tell(number, "reply", request, (*facts, context._replace(path=_job.search_path()), self._initializer.data))
 

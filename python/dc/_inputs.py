@@ -5,11 +5,12 @@ from __future__ import annotations
 import hashlib
 import os
 import re
+import sys
 import time
-from typing import Dict, Iterable, Mapping, Set
+from typing import Dict, Iterable, Mapping, Sequence, Set
 
 from . import _reads, _versions
-from ._reads import MODULE, VARIABLE, Key, Versions
+from ._reads import ARGUMENTS, MODULE, VARIABLE, Key, Versions
 
 # Beside the kinds that workers see: a path that the program names, and one of these that tasks write.
 NAMED, OUTPUT = "named", "output"
@@ -18,20 +19,35 @@ _MIXED = "mixed"
 # A login or a job sets these, so they count only for a function that asks for them by name.
 _OF_SESSION = re.compile(
     r"_|(OLD)?PWD|SHLVL|(COLOR)?TERM|COLUMNS|LINES|(WAYLAND_)?DISPLAY|XAUTHORITY|WINDOWID|TMUX|STY|KRB5CCNAME|HOSTNAME|TMPDIR"
-    r"|\w+_VISIBLE_DEVICES|(TERM|SSH|TMUX|VSCODE|GNOME|DBUS|XDG|SLURMD?|PBS|DC)_\w*"
+    r"|TE?MP|USER|LOGNAME|WINDOW|GPG_TTY|LS_COLORS|PS1|MOTD_SHOWN|ENVIRONMENT|INVOCATION_ID|JOURNAL_STREAM|SYSTEMD_EXEC_PID|MANAGERPID|SESSION_MANAGER"
+    r"|SECURITYSESSIONID|DESKTOP_STARTUP_ID|GPU_DEVICE_ORDINAL|ZE_AFFINITY_MASK|\w+_VISIBLE_DEVICES"
+    r"|(TERM|SSH|TMUX|ZELLIJ|VSCODE|JPY|GNOME|KONSOLE|KITTY|ALACRITTY|WEZTERM|ITERM|TERMINATOR|TILIX|WT|WSL|STARSHIP|ATUIN|DBUS|XDG)_\w*"
+    # An element of an array has the same index in each run, and programs choose their work by it.
+    r"|(SLURMD?|SRUN|PBS|LSB|PMIX?|DC)_(?!ARRAY_(TASK_ID|INDEX|LINE)$)\w*"
 )
 # Looking for changes in directories takes at most this share of a map's time.
 _LOOKING_SHARE = 0.1
 
 
-class Inputs:
-    """`environment` is that with which the workers have started."""
+def _variables(environment: Mapping[str, str], arguments: Sequence[str]) -> Dict[str, str]:
+    """A batch job has its own copy of the script, and dc's directories in its search paths. Neither counts."""
+    script = [os.path.normpath(it) for it in arguments[:1] if os.path.basename(it) not in (".tmp-script", "slurm_script")]
+    variables = {**environment, ARGUMENTS: ascii([*script, *arguments[1:]])}
+    for name in ("PATH", "PYTHONPATH"):
+        entries = [it for it in variables.pop(name, "").split(":") if not it.endswith(("/dc/slurm", "/slurm-commands", "/lib/dc/python"))]
+        if any(entries):
+            variables[name] = ":".join(entries)
+    return variables
 
-    def __init__(self, keep: str, environment: Mapping[str, str], module_files: Iterable[str]) -> None:
+
+class Inputs:
+    """The workers have started with `environment` and `arguments`."""
+
+    def __init__(self, keep: str, environment: Mapping[str, str], arguments: Sequence[str], module_files: Iterable[str]) -> None:
         self._keep = keep
         self._directory = os.getcwd()
         # A function with its own copy of `os.environ` sees the present values.
-        self._environments = dict(environment), dict(os.environ)
+        self._environments = _variables(environment, arguments), _variables(os.environ, sys.argv)
         # The digest of the function covers these.
         self._module_files = {os.path.abspath(file) for file in module_files}
         # Paths are relative, so that a copy of the working directory is not checked against the original.
@@ -54,7 +70,7 @@ class Inputs:
     def version(self, key: Key) -> str:
         kind, name = key
         if kind == VARIABLE:
-            names = [name] if name else sorted({it for values in self._environments for it in values if not _OF_SESSION.fullmatch(it)})
+            names = [name] if name else sorted({it for values in self._environments for it in values if not _OF_SESSION.fullmatch(it)} - {ARGUMENTS})
             # A value may be a secret.
             return hashlib.sha256(ascii([(it, values.get(it)) for it in names for values in self._environments]).encode()).hexdigest()[:32]
         return _reads.version_of((kind, self.path(name)), self._keep)
@@ -83,7 +99,7 @@ class Inputs:
             if kind == VARIABLE:
                 key = kind, name
                 version = self.record.get(key) or self.version(key)
-            elif kind == MODULE and name in self._module_files or name == self._keep:
+            elif kind == MODULE and name in self._module_files or _versions.is_kept(name, self._keep):
                 continue
             else:
                 key = kind, os.path.join(".", os.path.relpath(name, self._directory))

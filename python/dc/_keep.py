@@ -19,9 +19,9 @@ from concurrent.futures import Executor, Future
 from contextlib import closing, suppress
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Dict, List, Optional, Sequence, Set, Tuple
+from typing import Any, Dict, Iterable, List, Optional, Sequence, Set, Tuple
 
-from . import _caches, _changes, _named_files, _pack, _proxies, _reads, _thread_values, _unpack
+from . import _caches, _changes, _lookups, _named_files, _pack, _proxies, _reads, _thread_values, _unpack
 from ._calls import Backend
 from ._chunks import name_of
 from ._handle_states import state_of
@@ -40,6 +40,8 @@ _INPUTS_TABLE = """CREATE TABLE IF NOT EXISTS inputs (
     function BLOB, kind TEXT, name BLOB, version TEXT, PRIMARY KEY (function, kind, name))"""
 _UNPICKLED = {"_thread", "socket", "sqlite3", *_proxies.MODULES}
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
+# Python sets these in a module, and they differ between copies of a directory or between runs.
+_OF_IMPORT = {"__builtins__", "__cached__", "__file__", "__loader__", "__path__", "__spec__", "__warningregistry__"}
 
 # The tokens of the executors that have run a kept map.
 _used_backends: Set[str] = set()
@@ -104,36 +106,68 @@ class _ReleasedDigest(pickle.Pickler):
 
 
 class Digest(_ReleasedDigest):
-    """Also covers all attributes of classes, and what code uses of the user's own modules."""
+    """Also covers all attributes of classes, and what code uses of the user's own modules.
 
-    def of_code(self, value: Any) -> bytes:
-        """With those attributes of modules that any of the code names, and the files of modules that it imports."""
+    A module's namespace is among the seen objects if all its members count.
+    """
+
+    def of_code(self, value: Any, sent: Iterable[str] = ()) -> bytes:
+        """With those attributes of modules that any of the code may use, and the files of modules that it imports.
+
+        `sent` names the script's globals that workers have from earlier calls.
+        """
         parts = [self.of(value)]
         done: Set[Tuple[str, str]] = set()
+        opened: Set[int] = set()
         while self._seen:
             self._see_imported_modules()
-            names = self._names()
+            names = self._names() | {"__getattr__"}
             modules = {it.__name__: vars(it) for it in self._seen.values() if type(it) is types.ModuleType}
             new = sorted({(module, name) for module, members in modules.items() for name in names & set(members)} - done)
-            if not new:
-                break
             done.update(new)
             parts.extend(self._lenient(modules[module][name]) for module, name in new)
+            if new:
+                continue
+            self._seen.update((id(it), it) for it in _lookups.open_namespaces(self._functions(), list(self._seen.values())))
+            spaces = [it for it in self._open_namespaces() if id(it) not in opened]
+            if not spaces:
+                break
+            for space in spaces:
+                opened.add(id(space))
+                members = space.keys() - _OF_IMPORT
+                if space is _pack.main_globals():
+                    # The map's own globals are covered already, and are among those sent when it runs a second time.
+                    used = {name for it in self._functions() if it.__globals__ is space for name in _pack.names_in(it.__code__)[0]}
+                    members = {name for name in members.intersection(sent) - used if id(space[name]) not in self._seen}
+                parts.extend(self._lenient([name, space[name]]) for name in sorted(members))
         parts.extend(Path(file).read_bytes() for _, file in sorted(self._imported_files().items()))
         return hashlib.sha256(b"".join(parts)).digest()[:16]
+
+    def _open_namespaces(self) -> List[Dict[str, Any]]:
+        return sorted((it for it in self._seen.values() if type(it) is dict), key=lambda it: str(it.get("__name__")))
+
+    def _lenient(self, value: Any) -> bytes:
+        """The code shows how a module in a variable is used, which it does not for one inside a value."""
+        if not _is_own_module(value):
+            return super()._lenient(value)
+        self._seen[id(value)] = value
+        return _ReleasedDigest({}).of(value)
 
     def observer(self, keep: str) -> Observer:
         return Observer(os.urandom(8), keep, frozenset(code.co_name for code in self._codes()))
 
     def named_variables(self) -> Set[str]:
         """What may be names of variables. Workers do not report those that a nested call or an actor reads."""
-        return set() if self._names().isdisjoint(("environ", "getenv")) else self._literals()
+        names = self._names()
+        variables = set() if names.isdisjoint(("environ", "getenv")) else self._literals()
+        return variables | {_reads.ARGUMENTS} if {"sys", "argv"} <= names else variables
 
     def named_paths(self) -> Set[str]:
         """What may be names of files in the code, in the globals that it uses, and in the attributes of modules and classes that it names."""
         names = {name for name in self._names() if not name.endswith("__")}
         spaces = [(it.__globals__, names.intersection(_pack.names_in(it.__code__)[0])) for it in self._functions()]
         spaces += [(vars(it), names) for it in self._seen.values() if isinstance(it, (type, types.ModuleType))]
+        spaces += [(it, it.keys() - _OF_IMPORT - {"__name__", "__package__"}) for it in self._open_namespaces() if it is not _pack.main_globals()]
         values = {id(space[name]): space[name] for space, used in spaces for name in used if name in space}
         attributes = names if names.isdisjoint(("vars", "getattr", "asdict", "astuple")) and "__dict__" not in self._names() else None
         paths = _named_files.possible_paths(self._literals())
@@ -203,8 +237,8 @@ class Digest(_ReleasedDigest):
         if isinstance(obj, io.IOBase) and not isinstance(obj, (io.BytesIO, io.StringIO)) or kind.__module__ in _UNPICKLED:
             # What stands beside a file or a lock still counts, and so does what has been done to a handle.
             return [kind.__name__, *(fact for fact in state_of(obj).items() if fact[1] not in (0, []))]
-        if kind is types.ModuleType and is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None)):
-            self._seen[id(obj)] = obj
+        if _is_own_module(obj):
+            self._seen.update({id(obj): obj, id(vars(obj)): vars(obj)})
         elif isinstance(obj, type) and is_users_module(obj.__module__):
             return self._definition(obj)
         return super().persistent_id(obj)
@@ -222,6 +256,10 @@ class Digest(_ReleasedDigest):
         used = (*(() if is_script else used), *in_texts)
         values = [obj.__dict__, *map(obj.__globals__.get, used)]
         return [super()._parts(obj), [self._lenient(value) for value in values]]
+
+
+def _is_own_module(obj: Any) -> bool:
+    return type(obj) is types.ModuleType and is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -247,13 +285,13 @@ class Keep:
         decimals = _changes.current().decimals
         if decimals:
             inputs.append(decimals)
-        self._key = name_of(function), digest.of_code(inputs)
+        self._key = name_of(function), digest.of_code(inputs, backend.sent_globals())
         _changes.check_files(digest.module_files())
         # The digests of the first releases leave these out, and so cannot show that they are unchanged.
         self._can_migrate = not initializer and not decimals and not any(map(is_users, digest.module_files().values()))
         self._arguments: List[bytes] = []
         self.observer = digest.observer(path)
-        self._inputs = Inputs(path, backend.environment, digest.module_files().values())
+        self._inputs = Inputs(path, backend.environment, backend.arguments, digest.module_files().values())
         self._common_paths = digest.named_paths() | _named_files.paths_in([function, initializer])
         self._variables = digest.named_variables()
         # What may be names of files in each item, and the versions that they had when the map began.
@@ -262,6 +300,8 @@ class Keep:
         # Those that only one item names. For those that exist: that item's position, by their absolute paths.
         self._private: Set[str] = set()
         self._owners: Dict[str, int] = {}
+        # For those that are missing: their names, by their absolute paths.
+        self._absent: Dict[str, str] = {}
         self._missing_count = 0
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
 
@@ -302,6 +342,7 @@ class Keep:
         self._before = self._inputs.versions(counts)
         self._private = {path for path, count in counts.items() if count == 1}
         self._inputs.share(counts.keys() - self._private, self._before)
+        self._absent = {self._inputs.path(path): path for path in self._private - self._before.keys() if not self._inputs.is_output(path)}
         for position, paths in enumerate(self._paths):
             self._owners.update((self._inputs.path(path), position) for path in paths & self._private if path in self._before)
 
@@ -315,6 +356,9 @@ class Keep:
     def _take_report(self, position: int, report: Report) -> bool:
         """Whether the item's own files are still as it has read them."""
         own = {key for key in report.read if self._owner(key) == position}
+        # The item's digest changes when a file that it names appears.
+        absent = [key for key in report.read if key[0] == _reads.PRESENCE and self._absent.get(key[1]) in self._paths[position]]
+        own.update(key for key in absent if not report.read[key] and not self._inputs.version(key))
         self._inputs.add({key: version for key, version in report.inherited.items() if self._owner(key) is None})
         self._inputs.add({key: version for key, version in report.read.items() if key not in own}, report.written)
         return all(self._inputs.version(key) == report.read[key] for key in own if key[0] == _reads.FILE)

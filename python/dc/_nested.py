@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import sys
 import threading
 from concurrent.futures import Future
 from queue import SimpleQueue
@@ -66,6 +67,7 @@ class Scope(Backend):
         self.token, self.workers, self.counts_calls = worker.token, worker.peers, worker.counts_calls
         self.growing = set()
         self.environment = os.environ
+        self.arguments = sys.argv
         self._link, self._nesting, self._initializer = worker.link, nesting, worker.initializer
         self._number = next(nesting.numbers)
         self._definitions = dict(runner.definitions)
@@ -78,6 +80,9 @@ class Scope(Backend):
 
     def initializer(self) -> Any:
         return [_unpack.without_definitions(part) for part in (split_call(self._initializer) if self._initializer else ())]
+
+    def sent_globals(self) -> List[str]:
+        return list(self._definitions)
 
     def _store(self, data: memoryview) -> Blob:
         return Blob(self._link.ask("store", self._number, data.tobytes()))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import posix
 import sys
 import threading
 import time
@@ -11,10 +13,12 @@ from types import FrameType
 from typing import Any, Callable, Dict, FrozenSet, Iterator, List, NamedTuple, Optional, Set, Tuple
 
 from . import _versions
-from ._own_files import is_users
+from ._own_files import is_users, is_users_module
 
 # The kinds of inputs. A variable without a name stands for the whole environment.
-FILE, LISTING, PATTERN, MODULE, VARIABLE = "file", "listing", "pattern", "module", "variable"
+FILE, PRESENCE, LISTING, PATTERN, MODULE, VARIABLE = "file", "presence", "listing", "pattern", "module", "variable"
+# The program's arguments count as a variable of this name.
+ARGUMENTS = "sys.argv"
 # A kind and a name.
 Key = Tuple[str, str]
 Versions = Dict[Key, str]
@@ -23,6 +27,13 @@ Versions = Dict[Key, str]
 _MACHINERY = {"importlib", "_frozen_importlib", "_frozen_importlib_external", "importlib_metadata", "zipimport", "pkgutil", "pkg_resources", "tokenize", "dc"}
 # These read a variable for whoever calls them.
 _ENVIRONMENT_HELPERS = {"os", "posixpath", "collections.abc", "_collections_abc", __name__}
+# These look at a path for whoever calls them.
+_PATH_HELPERS = {"os", "genericpath", "posixpath", "pathlib"}
+# Of their functions, these tell only what is there, and these tell the caller nothing that it could not have made itself.
+_PRESENCE_TESTS = {"access", "exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink"}
+_PREPARATIONS = {"makedirs", "mkdir", "realpath", "resolve"}
+# These start programs to learn about the machine.
+_PROBES = {"ctypes", "platform", "uuid"}
 
 
 class Report(NamedTuple):
@@ -78,10 +89,13 @@ _recording: Optional[_Recording] = None
 # Taking a version causes events too.
 _handling: Set[int] = set()
 _is_hooked = False
+_arguments: List[str] = []
 
 
 def version_of(key: Key, keep: str) -> str:
     kind, path = key
+    if kind == PRESENCE:
+        return _versions.of_presence(path)
     if kind == LISTING:
         return _versions.of_listing(path, keep)
     if kind == PATTERN:
@@ -112,8 +126,10 @@ class _Recording:
 
     @contextmanager
     def active(self) -> Iterator[None]:
-        global _recording
+        global _recording, _arguments
         _hook()
+        # Python asks a module's `__getattr__` only for what the module lacks, and a task may have assigned `sys.argv`.
+        _arguments = vars(sys).pop("argv", _arguments)
         _recording = self
         try:
             yield
@@ -138,6 +154,8 @@ class _Recording:
         version = self.read[key]
         if kind in (VARIABLE, PATTERN):
             return version
+        if kind == PRESENCE:
+            return version if version == _versions.of_presence(path) else None
         if path in self._handed_on:
             return None if path in self.written else version
         # What the call has read and then written counts as it has left it.
@@ -165,6 +183,31 @@ class _Recording:
             self.add(FILE, path, frame)
         if flags & os.O_ACCMODE != os.O_RDONLY:
             self.written.add(path)
+
+    def on_status(self, frame: FrameType, name: Any, function: str) -> None:
+        functions = {function}
+        while _module_of(frame) in _PATH_HELPERS and frame.f_back is not None:
+            functions.add(frame.f_code.co_name)
+            frame = frame.f_back
+        if _module_of(frame) in _MACHINERY or not functions.isdisjoint(_PREPARATIONS):
+            return
+        path = _path(name)
+        if _is_users(frame):
+            self.add(PRESENCE, path, frame)
+            if functions.isdisjoint(_PRESENCE_TESTS):
+                self.add(FILE, path, frame)
+        # A library opens what it finds and needs. The rest, such as a job's scratch directory, may be gone in the next run.
+        elif _module_of(frame) != "glob" and not _is_library_starting(frame) and not os.path.exists(path):
+            self.add(PRESENCE, path, frame)
+
+    def on_arguments(self, frame: FrameType) -> None:
+        if _module_of(frame) != "multiprocessing" and not _is_library_starting(frame):
+            self.add(VARIABLE, ARGUMENTS, frame)
+
+    def on_child(self, frame: FrameType, *_: Any) -> None:
+        """Nothing tells which variables another process reads."""
+        if not _is_library_starting(frame) and _PROBES.isdisjoint(map(_module_of, _stack(frame))):
+            self.add(VARIABLE, "", frame)
 
     def on_rename(self, frame: FrameType, old: Any, new: Any, *_: Any) -> None:
         self.written.add(_path(new))
@@ -214,6 +257,7 @@ class _Recording:
         import re
         import shutil
 
+        self.on_child(frame)
         directory = os.fsdecode(directory or ".")
         words = [os.fsdecode(word) for word in words]
         # A word may be a command of a shell, or an option with its value.
@@ -239,16 +283,20 @@ _HANDLERS: Dict[str, Callable[..., None]] = {
     "ctypes.dlopen": _Recording.on_library,
     "subprocess.Popen": _Recording.on_program,
     "os.system": _Recording.on_command,
+    **dict.fromkeys(("os.fork", "os.forkpty", "os.posix_spawn", "_posixsubprocess.fork_exec"), _Recording.on_child),
+    # Python has no events for these two.
+    "dc.status": _Recording.on_status,
+    "dc.arguments": _Recording.on_arguments,
 }
 
 
-def _on_event(event: str, args: Tuple[Any, ...]) -> None:
+def _on_event(event: str, args: Tuple[Any, ...], depth: int = 1) -> None:
     recording = _recording
     if recording is None or event not in _HANDLERS or threading.get_ident() in _handling:
         return
     _handling.add(threading.get_ident())
     try:
-        frame = sys._getframe(1)
+        frame = sys._getframe(depth)
         if event == "exec" or _module_of(frame) not in _MACHINERY:
             _HANDLERS[event](recording, frame, *args)
     except (TypeError, ValueError, OSError, AttributeError):
@@ -258,6 +306,41 @@ def _on_event(event: str, args: Tuple[Any, ...]) -> None:
         _handling.remove(threading.get_ident())
 
 
+class _ObservedStatus:
+    """Stands in for `os.stat` or the like. A function would become a method in a class, as in pathlib before Python 3.11."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        functools.update_wrapper(self, function)
+        self._function = function
+
+    def __call__(self, path: Any, *args: Any, **kwargs: Any) -> Any:
+        if _recording is not None and kwargs.get("dir_fd") is None:
+            _on_event("dc.status", (path, self._function.__name__), 2)
+        return self._function(path, *args, **kwargs)
+
+    def __reduce__(self) -> str:
+        return self._function.__name__
+
+
+def _observe_status() -> None:
+    observed = {id(vars(os)[name]): _ObservedStatus(vars(os)[name]) for name in ("stat", "lstat", "access")}
+    for functions in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+        functions.update([observed[id(it)] for it in functions if id(it) in observed])
+    # These have taken the functions already, as by `from os import stat`.
+    owners = [module for name, module in sys.modules.copy().items() if is_users_module(name)]
+    for owner in (os, posix, getattr(sys.modules.get("pathlib"), "_NormalAccessor", os), *owners):
+        for name, value in list(vars(owner).items()):
+            if id(value) in observed:
+                setattr(owner, name, observed[id(value)])
+
+
+def _attribute_of_sys(name: str) -> List[str]:
+    if name != "argv":
+        raise AttributeError(f"module 'sys' has no attribute {name!r}")
+    _on_event("dc.arguments", (), 2)
+    return _arguments
+
+
 def _hook() -> None:
     """Python cannot remove a hook, and each costs a little, so a worker that needs none has none."""
     global _is_hooked
@@ -265,6 +348,8 @@ def _hook() -> None:
         return
     _is_hooked = True
     sys.addaudithook(_on_event)
+    _observe_status()
+    vars(sys)["__getattr__"] = _attribute_of_sys
     kind: Any = type(os.environ)
     get, iterate = kind.__getitem__, kind.__iter__
     # A copy of the environment looks up these very objects, and does not ask for a variable by that.
@@ -311,6 +396,16 @@ def _module_of(frame: FrameType) -> str:
 
 def _is_users(frame: FrameType) -> bool:
     return _module_of(frame) == "__main__" or is_users(frame.f_globals.get("__file__"))
+
+
+def _is_library_starting(frame: FrameType) -> bool:
+    """Whether this is a part of the import of an installed module."""
+    for it in _stack(frame):
+        if _is_users(it):
+            break
+        if it.f_code.co_name == "<module>":
+            return True
+    return False
 
 
 def _users_function(frame: FrameType) -> str:

@@ -39,6 +39,16 @@ def _stamp(path: str) -> str:
     return ""
 
 
+def of_presence(path: str) -> str:
+    """The type of the entry, and that of its target if it is a link."""
+    kinds = []
+    with suppress(OSError, ValueError):
+        kinds.append(stat.filemode(os.lstat(path).st_mode)[0])
+        if kinds == ["l"]:
+            kinds.append(stat.filemode(os.stat(path).st_mode)[0])
+    return "".join(kinds)
+
+
 def of_listing(directory: str, keep: str) -> str:
     """With the files in it, which a library may then open unseen. `keep` is the path of the kept results, here and below."""
     with suppress(OSError, ValueError):
@@ -48,7 +58,7 @@ def of_listing(directory: str, keep: str) -> str:
 
 def of_name(path: str, keep: str) -> str:
     """Of a file, of all that is below a directory, or of all that a pattern matches."""
-    if _is_kept(path, keep):
+    if is_kept(path, keep):
         return ""
     if os.path.exists(path):
         return of_file(path) or _of_all(_below(path, keep), path, keep)
@@ -69,7 +79,7 @@ def of_name(path: str, keep: str) -> str:
     return ""
 
 
-def _is_kept(path: str, keep: str) -> bool:
+def is_kept(path: str, keep: str) -> bool:
     return path in (keep, f"{keep}-journal")
 
 
@@ -95,7 +105,7 @@ def _of_all(paths: Iterable[str], directory: str, keep: str) -> str:
     # Importing this would slow the start of a worker.
     import hashlib
 
-    entries = sorted({(os.path.relpath(path, directory), _stamp(path)) for path in paths if not _is_kept(path, keep)})
+    entries = sorted({(os.path.relpath(path, directory), _stamp(path)) for path in paths if not is_kept(path, keep)})
     return hashlib.sha256(ascii(entries).encode()).hexdigest()[:32] if entries else ""
 
 

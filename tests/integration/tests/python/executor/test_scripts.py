@@ -410,6 +410,107 @@ class KeptInputs(ScriptCase):
         definitions = "\ndef work(item): return sum(name.startswith('RATE_') for name in dict(os.environ))\n"
         self.follows(definitions, "pass | os.environ['SSH_TTY'] = 'new' | os.environ['RATE_A'] = ''", "0 0 2 | 0 0 0 | 1 1 2")
 
+    def test_the_environment_of_a_child_process(self) -> None:
+        job = "os.environ.update(SSH_TTY='a', KITTY_PID='2', ENVIRONMENT='BATCH', PATH='/libexec/dc/slurm:' + os.environ['PATH'])"
+        steps = f"os.environ['K'] = '1' | {job} | os.environ['K'] = '2'"
+        self.follows("\ndef work(item): return subprocess.getoutput('echo $K')\n", steps, "1 1 2 | 1 1 0 | 2 2 2")
+
+    def test_a_program_that_an_import_starts_leaves_the_environment_out(self) -> None:
+        (self.place / "site-packages").mkdir()
+        (self.place / "site-packages/library.py").write_text("import os, sys\nos.system('true')\nNAME = sys.argv[0]")
+        definitions = """
+            sys.path.append("site-packages")
+            def work(item):
+                import library
+                return item
+        """
+        self.follows(definitions, "pass | os.environ['K'] = '2'; sys.argv.append('a')", "0 1 2 | 0 1 0")
+
+    def test_the_arguments_of_the_program(self) -> None:
+        parser = "import argparse\nparser = argparse.ArgumentParser(); parser.add_argument('a')\n"
+        for value in ("sys.argv[1]", "vars(parser.parse_args()).popitem()[1]"):
+            with self.subTest(value):
+                definitions = f"\ndef work(item):\n{textwrap.indent(parser, ' ')} return {value}\n"
+                self.follows(definitions, "sys.argv[1:] = 'a' | pass | sys.argv[1:] = 'b'", "a a 2 | a a 0 | b b 2")
+
+    def test_arguments_that_no_task_reads(self) -> None:
+        self.follows("\ndef work(item): return item\n", "pass | sys.argv.append('a')", "0 1 2 | 0 1 0")
+
+    def test_files_that_are_only_looked_for(self) -> None:
+        definitions = """
+            from os import access
+            def work(item):
+                return Path(f"a{item}").exists() + os.path.isfile(f"b{item}") + os.path.isdir(f"c{item}") + access(f"d{item}", os.F_OK)
+        """
+        steps = "pass | write('a0', 1) | write('a0', 10) | write('b1', 1) | os.mkdir('c0') | write('d1', 1) | os.remove('a0') | pass"
+        self.follows(definitions, steps, "0 0 2 | 1 0 2 | 1 0 0 | 1 1 2 | 2 1 2 | 2 2 2 | 1 2 2 | 1 2 0")
+
+    def test_files_of_which_only_the_size_is_read(self) -> None:
+        definitions = "\ndef work(item): return os.stat(f'in-{item}').st_size\n"
+        self.follows(definitions, "write('in-0', 1); write('in-1', 1) | pass | write('in-1', 10)", "2 2 2 | 2 2 0 | 2 3 2")
+
+    def test_a_file_that_a_library_looks_for(self) -> None:
+        definitions = "\nimport filecmp\ndef work(item): return len(filecmp.cmpfiles('.', '.', [f'in-{item}'])[0])\n"
+        self.follows(definitions, "pass | pass | write('in-1', 1)", "0 0 2 | 0 0 0 | 0 1 2")
+
+    def test_a_missing_file_that_one_item_names(self) -> None:
+        definitions = "\nitems = ['a', 'b']\ndef work(item): return int(os.path.exists(item))\n"
+        self.follows(definitions, "pass | write('b', 1) | os.remove('b')", "0 0 2 | 0 1 1 | 0 0 1")
+
+    def test_outputs_that_are_looked_for_first(self) -> None:
+        definitions = """
+            def work(item):
+                os.makedirs(f"out-{len(items)}/below", exist_ok=True)
+                if not os.path.exists(f"out-{item}"): write(f"out-{item}", item)
+                shutil.copy2(f"out-{item}", f"copy-{item}")
+                return item
+        """
+        self.follows(definitions, "pass | pass | shutil.rmtree('out-2')", "0 1 2 | 0 1 0 | 0 1 0")
+
+    def test_members_of_a_module_with_computed_names(self) -> None:
+        ways = {
+            "getattr(own, name)": "",
+            "vars(own)[name]": "",
+            "own.__dict__[name]": "",
+            "operator.attrgetter(name)(own)": "",
+            "getattr(MODULES[0], name)": "",
+            "getattr(importlib.import_module('own'), name)": "",
+            "own.find(name)": "def find(name): return globals()[name]",
+            "own.look(name)": "import sys\ndef look(name): return getattr(sys.modules[__name__], name)",
+        }
+        script = """
+            import importlib, operator, own
+            MODULES = [own]
+            def work(name):
+                with open("log", "a") as log: log.write("x")
+                return WAY()
+            pool = Executor(1)
+            pool.submit(lambda: own.g()).result()
+            for _ in range(2): print(*list(pool.map(work, ["g"], keep="kept")), Path("log").read_text())
+        """
+        for way, text in ways.items():
+            with self.subTest(way):
+                (self.place / "log").write_text("")
+                for value, expected in [(1, "1 x"), (1, "1 x"), (22, "22 xx")]:
+                    (self.place / "own.py").write_text(f"{text}\ndef g(): return {value}")
+                    self.prints(script.replace("WAY", way), f"{expected} | {expected}")
+
+    def test_members_of_a_module_that_no_task_can_reach(self) -> None:
+        (self.place / "own.py").write_text("RATE = OTHER = 1")
+        definitions = "\nimport own\ndef work(item): return own.RATE + getattr(own, 'RATE', 0) + getattr(item, 'real'.lower())\n"
+        self.follows(definitions, "pass | own.OTHER = 2", "2 3 2 | 2 3 0")
+
+    def test_a_global_that_an_earlier_call_has_sent(self) -> None:
+        script = """
+            def first(): return RATE
+            def work(name): return globals()[name]
+            for RATE in (1, 2):
+                with Executor(1) as pool:
+                    pool.submit(first).result()
+                    print(*pool.map(work, ["RATE"], keep="kept"))
+        """
+        self.prints(script, "1 | 2")
+
     def test_a_variable_counts_as_the_workers_have_it(self) -> None:
         script = """
             def work(item): return os.environ["RATE"]
