@@ -44,10 +44,13 @@ guests:x:4301:bob
 extra:x:4302:ann
 X
 printf 'passwd: files\ngroup: files\n' >/etc/nsswitch.conf
+# The build may lie under /opt.
+exec 3<"$program" 4<"$probe"
 mount -t tmpfs -o mode=755 none /opt
 mkdir -p /opt/bin /opt/node/jobs /opt/victim
-cp "$program" /opt/bin/dc-exec
-cp "$probe" /opt/bin/dc-starter
+cat <&3 >/opt/bin/dc-exec
+cat <&4 >/opt/bin/dc-starter
+exec 3<&- 4<&-
 chown 0:4100 /opt/bin/dc-exec /opt/node/jobs
 chown 4100:4100 /opt/node
 chmod 4750 /opt/bin/dc-exec
