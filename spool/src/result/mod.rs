@@ -62,7 +62,7 @@ impl ResultStore {
         }
     }
 
-    /// Notes that an attempt whose output was to be the result has printed something, and has not succeeded.
+    /// Notes that an attempt whose output was to be the result has printed something.
     pub fn note_printed(&self, subtask: SubtaskId) -> Result<(), FileError> {
         self.dir.new_file(layout::FILE_MODE)?.commit_unsynced(layout::printed_mark(subtask))
     }

@@ -24,6 +24,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 
 const PIPE_READ_BYTES: usize = LINE_BYTES_MAX;
+/// A stream that ends this soon after its first bytes costs no note that it has printed.
+const LAST_BYTES_TIMEOUT_MS: u8 = 20;
 /// The stack size of a drain thread: small, because its read buffers are on the heap.
 const DRAIN_THREAD_STACK_BYTES: usize = 256 << 10;
 
@@ -253,11 +255,23 @@ impl DrainThread {
         if let DrainTarget::File(file, mark) = &target {
             file.start_stream(mark.as_deref())?;
         }
+        let results = match (&target, &self.copy) {
+            (DrainTarget::Result(_, results), _) => Some(results.clone()),
+            (_, copy) => copy.as_ref().map(|copy| copy.results().clone()),
+        };
+        let lacks_output =
+            self.is_from_save && results.as_ref().is_some_and(|it| it.has_printed(self.subtask));
+        let mut is_noted = lacks_output;
         let mut scratch = vec![0; PIPE_READ_BYTES];
         while let Some(count) = self.read_chunk(&mut scratch) {
             self.activity.is_writing.store(true, Ordering::Relaxed);
             self.handle_chunk(&mut target, &scratch[..count])?;
             self.activity.chunks_written.fetch_add(1, Ordering::Relaxed);
+            // The note cannot wait for the attempt's end, which this starter may not live to see.
+            if let Some(results) = results.as_ref().filter(|_| !is_noted && !self.ends_soon()) {
+                note_printed(results, self.subtask)?;
+                is_noted = true;
+            }
             self.activity.is_writing.store(false, Ordering::Relaxed);
         }
         let rest = self.lines.as_mut().map(LineSplitter::finish).unwrap_or_default();
@@ -267,16 +281,13 @@ impl DrainThread {
         // Nothing more is read, even if other processes still hold the pipe's other end.
         let Self { pipe, commits, subtask, attempt, is_truncated, copy, is_from_save, activity, .. } = self;
         drop(pipe);
-        let (writer, results) = match (target, &copy) {
-            (DrainTarget::Result(writer, results), _) => (Some(writer), results),
-            (_, Some(copy)) => (None, copy.results().clone()),
-            (_, None) => return Ok(()),
-        };
+        let Some(results) = results else { return Ok(()) };
+        let writer = if let DrainTarget::Result(writer, _) = target { Some(writer) } else { None };
         if !commits.recv().unwrap_or(false) {
             if activity.chunks_written.load(Ordering::Relaxed) > 0 {
-                // This attempt has failed already, and a spool that takes no empty file takes no checkpoint either.
-                let _ = results.note_printed(subtask);
+                note_printed(&results, subtask)?;
             } else if !is_from_save {
+                // A note that stays can only make a later attempt fail.
                 let _ = results.forget_printed(subtask);
             }
             return Ok(());
@@ -293,7 +304,7 @@ impl DrainThread {
                 return refuse(why, Errno::EEXIST);
             }
             _ if has_result => Ok(()),
-            _ if is_from_save && results.has_printed(subtask) => {
+            _ if lacks_output => {
                 let why = "has gone on from a save, and its result would lack what it had printed before: print only at the \
                            end, or use dcspool result";
                 return refuse(why, Errno::ENODATA);
@@ -302,6 +313,12 @@ impl DrainThread {
             (None, copy) => copy.map_or(Ok(()), OutputCopy::commit),
         };
         committed.map_err(|error| unwritten_result(subtask, &error))
+    }
+
+    fn ends_soon(&self) -> bool {
+        let mut fds = [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)];
+        poll(&mut fds, LAST_BYTES_TIMEOUT_MS) == Ok(1)
+            && fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLHUP))
     }
 
     /// Blocks until bytes are read; returns `None` at the end of the stream.
@@ -396,6 +413,10 @@ impl DrainThread {
         let DrainTarget::File(file, _) = target else { return Ok(()) };
         Ok(file.append(piece, &mut self.long_lines)?)
     }
+}
+
+fn note_printed(results: &ResultStore, subtask: SubtaskId) -> Result<(), OutputStoreError> {
+    results.note_printed(subtask).map_err(|error| unwritten_result(subtask, &error.into()))
 }
 
 pub(super) fn unwritten_result(subtask: SubtaskId, error: &ResultWriteError) -> OutputStoreError {

@@ -1,7 +1,7 @@
 //! `--result stdout`: the output of any program becomes the merged file, each subtask's part exactly once,
 //! whatever is killed.
 
-use dc_integration::{TestCommand, TestDir, fixture, process};
+use dc_integration::{TestCommand, TestDir, fixture, process, until};
 use nix::sys::signal::Signal;
 use std::fs;
 
@@ -77,6 +77,22 @@ fn output_from_before_a_save_is_not_lost_in_silence() {
             assert_eq!(test_dir.path("out").exists(), status == 0);
         }
     }
+}
+
+#[test]
+fn output_from_before_a_save_is_not_lost_with_the_starter() {
+    let test_dir = TestDir::new();
+    let script = "[ $DC_ATTEMPT != 1 ] || { echo a; echo | dcspool save --step 1; sleep 600; }; echo b";
+    let options = "-n 1 --restarts 1 --spool job --result stdout --merge concat:out";
+    let run = test_dir.dcrun(options).shell_kernel(script).start();
+    let is_saved = || {
+        let files = fs::read_dir(test_dir.path("job/ckpt/00000000")).into_iter().flatten().flatten();
+        files.into_iter().any(|file| file.path().extension() == Some("ckpt".as_ref()))
+    };
+    until("the save", || (is_saved() && test_dir.path("job/result/00000000.printed").exists()).then_some(()));
+    process::signal(run.wait_for_child("dc-starter").pid, Signal::SIGKILL);
+    run.finish().assert_status(125).assert_stderr(&["has gone on from a save"]);
+    assert!(!test_dir.path("out").exists());
 }
 
 #[test]
