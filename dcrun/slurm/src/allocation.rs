@@ -134,6 +134,11 @@ fn placeholder_for(command: &[OsString]) -> BatchScript {
     script
 }
 
+fn connect_without_wait(target: &SchedulerTarget) -> Option<SchedulerConnection> {
+    SchedulerConnection::connect(&SchedulerTarget { outage_wait: None, is_in_job: false, ..target.clone() })
+        .ok()
+}
+
 fn cancel_job(target: &SchedulerTarget, id: u64) -> Result<(), ClusterError> {
     let job = JobRef::Id(id);
     SchedulerConnection::connect(target)?.request_text(|request| FromClient::Stop {
@@ -293,9 +298,7 @@ impl PendingAllocation {
         if !self.subscription.is_connected() {
             return None;
         }
-        let target =
-            SchedulerTarget { outage_wait: None, is_in_job: false, ..SchedulerTarget::clone(&self.target) };
-        SchedulerConnection::connect(&target).ok()
+        connect_without_wait(&self.target)
     }
 
     fn is_preempting(&self) -> bool {
@@ -406,6 +409,17 @@ impl HeldAllocation {
             notify("has been allocated resources");
         }
         pending.hold_in_background(variables)
+    }
+
+    /// How many steps the end of the allocation would kill or never start. None is known while the scheduler is away.
+    pub(crate) fn unfinished_steps(&self) -> usize {
+        let Some(mut connection) = connect_without_wait(&self.target) else { return 0 };
+        let filter =
+            JobDetailFilter { ids: vec![self.id], include_steps: true, ..JobDetailFilter::default() };
+        let jobs = connection.job_details(filter).unwrap_or_default();
+        let runs = jobs.iter().filter(|job| job.id != self.id).flat_map(|step| &step.runs);
+        runs.filter(|run| matches!(run.state, JobState::Waiting | JobState::Running | JobState::Suspended))
+            .count()
     }
 
     /// Has the job booked as cancelled. If that fails, [`Self::release`] still ends it.

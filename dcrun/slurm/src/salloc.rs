@@ -155,7 +155,8 @@ fn run() -> Result<u8, CliError> {
     }
     let holder = pending.hold_in_background(variables)?;
     allocation::enter_job_environment(&mut process_env, &holder.variables);
-    if cli.command.is_empty() {
+    let is_shell = cli.command.is_empty();
+    if is_shell {
         cli.command.push(process_env.var("SHELL").unwrap_or("/bin/sh".as_ref()).to_owned());
     }
     let mut command = Command::new(&cli.command[0]);
@@ -165,7 +166,17 @@ fn run() -> Result<u8, CliError> {
         .envs(process_env.vars)
         .current_dir(process_env.cwd.join(cli.options.chdir.unwrap_or_default()));
     let ended = supervise_command(command, &holder, on_end, &signals);
+    // Whoever leaves a shell at a terminal means to end its steps.
+    let is_typed = is_shell && std::io::stdin().is_terminal();
+    let loses_steps =
+        !is_typed && matches!(ended, Ok(status) if status.success()) && holder.unfinished_steps() > 0;
     notify(format!("Relinquishing job allocation {id}"));
+    if loses_steps {
+        holder.release(Outcome::Exited(1));
+        return Err(slurm_error(format!(
+            "the command has ended before a step of job {id}, which is killed: end it with wait"
+        )));
+    }
     holder.release(match ended.as_ref().map(|status| (status.code(), status.signal())) {
         Ok((Some(code), _)) => Outcome::Exited(code as u8),
         Ok((None, Some(signal))) => Outcome::Signalled(signal as u8),

@@ -209,6 +209,17 @@ fn salloc_and_srun_hold_cores_while_their_commands_run() {
 }
 
 #[test]
+fn salloc_fails_if_its_end_kills_a_step() {
+    let job = "srun sh -c 'touch up; exec sleep 600' 2>/dev/null & after up; rm up; [ -z $1 ] || { kill $!; wait; }";
+    let commands = "salloc -Q bash job; echo $?; salloc -Q bash job kill; echo $?; sacct -X -n -P -o state";
+    assert_lines(
+        &run_in_login_shell(&OneHostCluster::start(), job, commands),
+        "salloc: error: the command has ended before a step of job 1, which is killed: end it with wait | 1 | 0 | FAILED
+         | COMPLETED",
+    );
+}
+
+#[test]
 fn the_jobs_of_a_killed_srun_and_salloc_are_cancelled() {
     let mut cluster = OneHostCluster::start();
     cluster.kill_dcsched();
@@ -262,7 +273,7 @@ fn a_step_that_never_ran_names_its_job() {
         (srun true 2>said; touch over) &
         until grep -qs retrying said; do sleep 0.05; done
     "#;
-    let commands = "salloc -Q bash job; after over; grep failed said";
+    let commands = "salloc -Q bash job 2>/dev/null; after over; grep failed said";
     assert_lines(
         &run_in_login_shell(&OneHostCluster::start(), job, commands),
         "srun: error: the step of job 1 has failed: its allocation 1 has ended",
