@@ -26,6 +26,25 @@ pub fn exit_outcome(end: ProcessTermination) -> Outcome {
     }
 }
 
+/// Fails an attempt that has succeeded although its result could not be stored: a shell goes on after a command that has
+/// failed. This comes before its output could take the result's place.
+pub fn fail_if_result_refused(entry: &mut AttemptEntry, job: &StarterJob, control: &mut ControlSocket) {
+    let AttemptLaunch { subtask, attempt, rank, .. } = *entry.launch;
+    let is_gang = !job.gang_subtasks.is_empty();
+    if entry.has_succeeded()
+        && let Some(slot) =
+            job.progress(rank).filter(|slot| slot.attempt == attempt && (is_gang || slot.subtask == subtask))
+        && let Some(failed) = slot.failed_write.filter(|failed| failed.is_result)
+        && job.results.as_ref().is_none_or(|results| !matches!(results.meta(subtask, attempt), Ok(Some(_))))
+    {
+        control.send_notice(format!(
+            "subtask {subtask}: its result could not be stored: {}",
+            failed.errno.desc()
+        ));
+        entry.forced_failure.get_or_insert((LaunchStage::Result, failed.errno as i32));
+    }
+}
+
 /// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Returns the event
 /// that follows, unless a helper thread has to look up a checkpoint first.
 pub fn collect(

@@ -177,6 +177,9 @@ impl Starter {
             entry.stderr = None;
         }
         self.cgroups.release(entry);
+        if let Some(job) = &self.job {
+            outcome::fail_if_result_refused(entry, job, &mut self.control);
+        }
         self.io.on_rank_ended(key, entry, self.serve.is_none(), &mut self.control, &mut self.timers);
         self.pending.unblock_successor(key, &mut self.table);
         self.leftovers.request_scan();

@@ -80,11 +80,7 @@ impl SpoolWatch {
             slot.attempt == entry.launch.attempt && (is_gang || slot.subtask == entry.launch.subtask)
         });
         let failed_write = progress.and_then(|slot| slot.failed_write);
-        // A shell goes on after a command that has failed.
-        let lacks_result = report.outcome.is_success()
-            && report.result.is_none()
-            && matches!(failed_write, Some(failed) if failed.is_result);
-        if !lacks_result && !may_follow_failed_write(report.outcome) {
+        if !may_follow_failed_write(report.outcome) {
             return None;
         }
 

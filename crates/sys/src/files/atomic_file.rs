@@ -96,14 +96,14 @@ impl AtomicFile {
         Ok(file)
     }
 
-    /// Fails now if [`AtomicFile::for_target`] would refuse the owner or the group of an existing file.
+    /// Fails now if [`AtomicFile::for_target`] would refuse the owner or the group of an existing file, or if that is
+    /// protected from writing.
     pub fn check_target(path: &Path) -> Result<(), FileError> {
-        match path.metadata() {
-            Ok(old) if (old.uid(), old.gid()) != (geteuid().as_raw(), getegid().as_raw()) => {
-                Self::for_target(path).map(drop)
-            }
-            _ => Ok(()),
+        let Ok(old) = path.metadata() else { return Ok(()) };
+        if (old.uid(), old.gid()) != (geteuid().as_raw(), getegid().as_raw()) {
+            Self::for_target(path)?;
         }
+        access(path, AccessFlags::W_OK).map_err(|errno| FileError::os(FileOp::Create, path, errno))
     }
 
     /// Resolves the symbolic links of a path; the file itself need not exist yet.

@@ -108,3 +108,22 @@ fn full_disk_fails_merge_without_partial_file() {
     assert_eq!(output_section(&done.stdout_text(), "left"), "", "{done}");
     done.assert_stderr(&["disk/out", "No space left"]);
 }
+
+#[test]
+fn a_result_that_finds_no_room_does_not_become_an_empty_row() {
+    let test_dir = TestDir::new();
+    let script = r#"dcrun -n 1 --spool disk/job --merge table:out.csv sh -c 'head -c 4M /dev/zero | dcspool result; true'"#;
+    let Some(done) = with_disk(&test_dir, "3m", script) else { return };
+    done.assert_status(125).assert_stderr(&["its result could not be stored"]);
+    assert!(!test_dir.path("out.csv").exists());
+}
+
+#[test]
+fn a_merge_replaces_no_file_that_is_protected_from_writing() {
+    let test_dir = TestDir::new();
+    // Root could write it.
+    let script = "echo old >out; chmod a-w out; unshare --map-user=1 dcrun -n 1 --merge concat:out echo new";
+    let Some(done) = with_disk(&test_dir, "1m", script) else { return };
+    done.assert_status(125).assert_stderr(&["out", "Permission denied"]);
+    assert_eq!(std::fs::read_to_string(test_dir.path("out")).unwrap(), "old\n");
+}
