@@ -13,6 +13,7 @@ use dc_host::limits;
 use dc_host::process::syscalls::cpu_affinity;
 use dc_host::process::tag;
 use dc_model::job::RestartFileOptions;
+use dc_model::job::script;
 use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
 use dc_model::{CpuSet, JobUuid, LaunchStage, Rank, SubtaskId};
 use dc_spool::checkpoint::SavedSet;
@@ -28,6 +29,9 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// Has the shell code of a batch script, until the shell reads it.
+const SCRIPT_VARIABLE: &str = "DC_SCRIPT_CODE";
 
 /// A job's description, prepared for launching ranks.
 #[derive(Debug)]
@@ -115,6 +119,12 @@ impl StarterJob {
         let own =
             hello.placement.as_ref().and_then(|_| std::env::var_os(tag::SPOOL_VARIABLE)).map(PathBuf::from);
         env.set_shared_path_var(tag::NODE_SPOOL_VARIABLE, own.filter(|own| *own != spool).as_deref());
+        if hello.options.has_items {
+            env.set_shared_path_var(
+                crate::items::SOCKET_VARIABLE,
+                crate::items::new_socket_name().ok().as_deref(),
+            );
+        }
         let modules =
             std::env::current_exe().ok().and_then(|program| python_path::dcspool_module_dir(&program));
         modules.iter().for_each(|modules| env.add_python_path(modules));
@@ -130,7 +140,13 @@ impl StarterJob {
             missing.extend(env.preload_mpi_time_library().err());
         }
         let rank_nofile_limits = raise_nofile_limit(hello.rank_slots(), &hello.streams, false);
-        let (program, argv) = crate::items::rank_command(hello)?;
+        let (program, mut argv) = crate::items::rank_command(hello)?;
+        // All users can read a process's arguments, but not its environment.
+        if let Some(code) = script::shell_code(&hello.argv).filter(|_| !hello.options.has_items) {
+            let code = [format!("unset {SCRIPT_VARIABLE};").as_bytes(), code].concat();
+            env.set_shared_path_var(SCRIPT_VARIABLE, Some(&PathBuf::from(OsString::from_vec(code))));
+            argv[script::SHELL_CODE_INDEX] = CString::new(format!("eval \"${SCRIPT_VARIABLE}\""))?;
+        }
         Ok(Self {
             hello: hello.clone(),
             uuid: hello.job,

@@ -62,6 +62,16 @@ pub fn shell_code_for_script(prelude: &str, file: &str, text: &[u8], interpreter
     code
 }
 
+/// The index of the shell code among a job's arguments.
+pub const SHELL_CODE_INDEX: usize = 2;
+
+/// The shell code in the arguments of a job of dcbatch or sbatch; `None` for other jobs.
+#[must_use]
+pub fn shell_code(argv: &[Vec<u8>]) -> Option<&[u8]> {
+    let code = argv.get(SHELL_CODE_INDEX).filter(|code| code.starts_with(b"export DC_NTASKS="))?;
+    (argv[0] == b"sh").then_some(code)
+}
+
 fn unquote(mut rest: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
     while let Some(quote) = rest.iter().position(|byte| *byte == b'\'') {
@@ -109,10 +119,8 @@ impl JobRecord {
     /// The script of a job of dcbatch or sbatch; `None` for other jobs and for an abridged record.
     #[must_use]
     pub fn submitted_script(&self) -> Option<SubmittedScript> {
-        let [shell, _, code, name, args @ ..] = &self.argv[..] else { return None };
-        if shell != b"sh" || !code.starts_with(b"export DC_NTASKS=") {
-            return None;
-        }
+        let code = shell_code(&self.argv)?;
+        let (name, args) = self.argv[SHELL_CODE_INDEX + 1..].split_first()?;
         let (command, stored) = (after(code, PRELUDE_END), after(code, STORE_COMMAND));
         // Either mark may also occur in the user's text, so the first one counts.
         let stored = stored.filter(|stored| command.is_none_or(|command| stored.len() > command.len()));

@@ -51,7 +51,7 @@ fn serve_exec_session(has_cores: bool, ranks: &[SessionTargetProcess]) -> Result
     let last = match line.receive(CONNECT_TIMEOUT_NS)? {
         DataRequest::Stacks { .. } => stacks::send_backtraces(&mut line, ranks)?,
         DataRequest::Run { argv, .. } if has_cores => command::run_overlap_command(&mut line, &argv, ranks)?,
-        DataRequest::Items { job, is_framed, deaths_max } => match items::listen_for_supervisors(job) {
+        DataRequest::Items { is_framed, deaths_max, .. } => match items::listen_for_supervisors() {
             Ok(listener) => return items::run_node_dispatcher(conn, &listener, is_framed, deaths_max),
             Err(error) => DataReply::Refused(format!("cannot listen for the job's workers: {error}")),
         },

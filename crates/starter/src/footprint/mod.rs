@@ -288,10 +288,7 @@ impl WriteWatch {
         let variable =
             |name: &str| env_value(&job.hello.env, name).map(|value| OsStr::from_bytes(value).into());
         self.search.exempt_state_directory(dc_spool::cost::state_directory(variable));
-        for argument in &job.argv {
-            self.search.add_argument(argument.to_bytes());
-        }
-        for argument in &launch.args {
+        for argument in job.hello.argv.iter().chain(&launch.args) {
             self.search.add_argument(argument);
         }
     }

@@ -22,15 +22,17 @@ use dc_model::wire::StarterHello;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};
 use std::ffi::{CString, NulError};
-use std::fmt::Display;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
 
 /// The argument that makes the starter's program act as a worker supervisor.
 pub(super) const SUPERVISOR_ROLE_ARG: &str = "keep";
 /// The same for the supervisor of an extra worker, whose standard input is its connection.
 pub(super) const EXTRA_SUPERVISOR_ROLE_ARG: &str = "keep-extra";
+/// The name of the node dispatcher's socket, which the starter chooses.
+pub(super) const SOCKET_VARIABLE: &str = "DC_ITEMS_SOCKET";
 const START_WORKER_COMMAND: u8 = b'S';
 const ADD_SUPERVISOR_COMMAND: u8 = b'A';
 const KILL_WORKER_COMMAND: u8 = b'K';
@@ -50,15 +52,17 @@ pub(super) fn rank_command(hello: &StarterHello) -> Result<(CString, Vec<CString
     Ok((c"/proc/self/exe".to_owned(), argv))
 }
 
-/// The node dispatcher's socket address. The name has the starter's pid and the node: dispatcher and supervisors are
-/// children of one starter, and several nodes may share a host.
-fn dispatcher_address(job: impl Display) -> io::Result<SocketAddr> {
-    let node = std::env::var("DC_NODEID").unwrap_or_default();
-    SocketAddr::from_abstract_name(format!("dc-items-{job}-{node}-{}", nix::unistd::getppid()))
+/// A new value for [`SOCKET_VARIABLE`]. Another user could take a name first that can be foreseen.
+pub(super) fn new_socket_name() -> io::Result<PathBuf> {
+    dc_sys::files::shared::unforeseen_name(Path::new("dc-items"))
 }
 
-pub(super) fn listen_for_supervisors(job: impl Display) -> io::Result<UnixListener> {
-    let listener = UnixListener::bind_addr(&dispatcher_address(job)?)?;
+fn dispatcher_address() -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(std::env::var(SOCKET_VARIABLE).map_err(io::Error::other)?)
+}
+
+pub(super) fn listen_for_supervisors() -> io::Result<UnixListener> {
+    let listener = UnixListener::bind_addr(&dispatcher_address()?)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }

@@ -97,7 +97,7 @@ fn supervisor_error(error: impl std::fmt::Display) -> SupervisorFailure {
 
 fn connect_to_node_dispatcher() -> Result<UnixStream, SupervisorFailure> {
     let variable = |name| std::env::var(name).map_err(supervisor_error);
-    let address = dispatcher_address(variable("DC_JOB_UUID")?).map_err(supervisor_error)?;
+    let address = dispatcher_address().map_err(supervisor_error)?;
     let subtask: u32 = variable("DC_SUBTASK")?.parse().map_err(supervisor_error)?;
     let kills_file = std::env::var_os(dc_sys::oom::OOM_KILLS_VARIABLE).unwrap_or_default().into_vec();
     let greeting =
@@ -129,7 +129,8 @@ impl WorkerSupervisor {
         let signals = SignalFd::with_flags(&(Signal::SIGCHLD | Signal::SIGTERM), flags)?;
         let program = args.next().unwrap_or_default();
         let argv = args.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
-        let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
+        let env = std::env::vars_os().filter(|(name, _)| name != super::SOCKET_VARIABLE);
+        let env = env.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         let env = env.filter_map(|entry| CString::new(entry).ok()).collect();
         Ok(Self {
             program,
