@@ -40,8 +40,8 @@ impl From<StarterStartError> for JobOpenRefusal {
         let refused = |error: &DcExecClientError| {
             matches!(error, DcExecClientError::Refused { stage: Stage::Account, .. })
         };
-        let is_user_denied = matches!(&error, StarterStartError::Privileged(error) if refused(error));
-        Self { why: error.to_string(), is_user_denied }
+        let is_lasting = matches!(&error, StarterStartError::Privileged(error) if refused(error));
+        Self { why: error.to_string(), is_lasting }
     }
 }
 
@@ -87,7 +87,7 @@ pub fn open_job(
         return Err("its job record is another job's".to_owned().into());
     }
     on_record(&record);
-    let bytes = files.fetch()?;
+    let bytes = files.fetch().map_err(refuse_files)?;
     if params.job_dir.belongs_to_other_user() {
         return ensure_other_users_starter(params, files, bytes);
     }
@@ -102,12 +102,17 @@ pub fn open_job(
         create_shared_dir(&shared.join(params.job_dir.job().to_string()))
             .map_err(|error| error.to_string())?;
     }
-    let started = files.install(&params.job_dir).and_then(|()| ensure_starter(params));
+    let started =
+        files.install(&params.job_dir).map_err(refuse_files).and_then(|()| Ok(ensure_starter(params)?));
     if started.is_err() && fresh {
         // The first error is the one reported.
         let _ = remove_job_dir(params.job_dir.dir());
     }
-    Ok(started?)
+    started
+}
+
+fn refuse_files(why: String) -> JobOpenRefusal {
+    JobOpenRefusal { why, is_lasting: true }
 }
 
 /// Creates the job's directory if missing; returns whether it was created.
@@ -218,9 +223,9 @@ fn ensure_other_users_starter(
         .map(|started| accept_rival_starter(params, started))
     {
         Some(Ok(())) => {
-            let placed =
-                files.install(&params.job_dir).and_then(|()| save_starter_number(params, params.number));
-            placed.inspect_err(|_| drop(params.job_dir.clean_up(true))).map_err(JobOpenRefusal::from)
+            let installed = files.install(&params.job_dir).map_err(refuse_files);
+            let placed = installed.and_then(|()| Ok(save_starter_number(params, params.number)?));
+            placed.inspect_err(|_| drop(params.job_dir.clean_up(true)))
         }
         Some(Err(error)) => Err(error.into()),
         None => Err("internal error: the job has no other user to run as".to_owned().into()),

@@ -118,7 +118,7 @@ impl AgentHost for NodeSystem {
                 "the job belongs to user {uid}, and this node's dcd runs everything as user {own}: for \
                  jobs of other users it needs node.exec"
             );
-            return Err(JobOpenRefusal { why, is_user_denied: true });
+            return Err(JobOpenRefusal { why, is_lasting: true });
         }
         self.notify_logins(LoginEvent::JobsChanged);
         self.ephemeral_host.iter().for_each(|guest| guest.localize_env(&mut hello.env));

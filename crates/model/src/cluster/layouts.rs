@@ -85,7 +85,7 @@ layouts! { WireFormat;
         0x13 => Heartbeat { number, load_centi, ranks, done, memory_free_bytes; spool_percent, up_ns, unix_ms },
         0x14 => Report { job, starter, seq, frame },
         0x15 => Closed { job, asked; is_unused },
-        0x16 => CannotOpen { job, why: ReasonText, is_user_refused },
+        0x16 => CannotOpen { job, why: ReasonText, is_lasting },
         0x17 => Progress { job, ranks: ProgressList; polls_for_checkpoints },
         0x18 => Occupancy(report),
         0x19 => ChecksPassed { health_resume },

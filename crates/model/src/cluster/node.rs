@@ -186,8 +186,8 @@ pub enum FromNode {
     CannotOpen {
         job: JobUuid,
         why: String,
-        /// Whether the job's user is not allowed: other nodes will say the same.
-        is_user_refused: bool,
+        /// Whether the cause lies with the job, such as its user or its files of `--bcast`, so that waiting does not help.
+        is_lasting: bool,
     },
     /// A check has failed, or the hook of a job without an occupancy: the node is to be drained.
     Unhealthy {

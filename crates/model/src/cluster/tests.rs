@@ -122,7 +122,7 @@ fn sample_from_node_messages() -> Vec<FromNode> {
         },
         FromNode::Report { job: JOB, starter: 1, seq: 2, frame: vec![3] },
         FromNode::Closed { job: JOB, asked: true, is_unused: false },
-        FromNode::CannotOpen { job: JOB, why: "no".into(), is_user_refused: true },
+        FromNode::CannotOpen { job: JOB, why: "no".into(), is_lasting: true },
         FromNode::Unhealthy { reason: "prolog".into() },
         FromNode::Progress { job: JOB, ranks: sample_progress(), polls_for_checkpoints: false },
     ]

@@ -122,13 +122,13 @@ pub trait AgentHost {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobOpenRefusal {
     pub why: String,
-    /// True if the job's user may not run jobs on nodes such as this one.
-    pub is_user_denied: bool,
+    /// Whether the job's user may not run jobs here, or the job's files of `--bcast` cannot be stored.
+    pub is_lasting: bool,
 }
 
 impl From<String> for JobOpenRefusal {
     fn from(why: String) -> Self {
-        Self { why, is_user_denied: false }
+        Self { why, is_lasting: false }
     }
 }
 

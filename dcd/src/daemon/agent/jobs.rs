@@ -24,13 +24,9 @@ impl<H: AgentHost> NodeAgent<H> {
         let uuid = hello.job;
         let open = match host.prepare_job(uid, record, &mut hello) {
             Ok(opening) => PendingJobOpen { opening, hello, orders: Vec::new() },
-            Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
+            Err(JobOpenRefusal { why, is_lasting }) => {
                 warn!(job = %crate::data::job_label(uuid), "cannot set up the job: {why}");
-                return self.send(
-                    host,
-                    &FromNode::CannotOpen { job: uuid, why, is_user_refused: of_user },
-                    now,
-                );
+                return self.send(host, &FromNode::CannotOpen { job: uuid, why, is_lasting }, now);
             }
         };
         match self.jobs.get(&uuid) {

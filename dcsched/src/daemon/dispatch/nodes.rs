@@ -139,8 +139,8 @@ impl Daemon {
                     self.step_core(ClusterEvent::StarterClosed { node, job, asked })?;
                 }
             }
-            FromNode::CannotOpen { job, why, is_user_refused } => {
-                self.on_job_refused_by_node(node, job, why, is_user_refused)?
+            FromNode::CannotOpen { job, why, is_lasting } => {
+                self.on_job_refused_by_node(node, job, why, is_lasting)?
             }
         }
         Ok(())
@@ -191,7 +191,7 @@ impl Daemon {
         node: NodeId,
         job: JobUuid,
         why: String,
-        is_user_refused: bool,
+        is_lasting: bool,
     ) -> Result<(), DaemonError> {
         self.links.forget_starter(&self.core, node, job);
         self.accounting.on_starter_gone(&self.core, node, job);
@@ -200,8 +200,9 @@ impl Daemon {
         let notice = format!("{name} cannot run this job: {why}");
         self.subscriptions.send_notice(&mut self.connections, &self.core, node, job, notice);
         self.step_core(ClusterEvent::NodeRefusedJob { node, job, why })?;
-        // A job that no node can run would wait for ever.
-        if is_user_refused
+        // A job that no node can run would wait for ever. A node that has drained itself tries it again when it returns.
+        if is_lasting
+            && self.core.nodes().is_node_in_service(node)
             && let Some(id) = self.core.jobs().job_by_uuid(job)
             && self.core.placement().is_refused_by_nodes(id)
         {

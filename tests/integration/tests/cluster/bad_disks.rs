@@ -245,6 +245,16 @@ fn cached_files_of_bcast_make_room_on_a_full_disk() {
 }
 
 #[test]
+fn a_job_whose_file_of_bcast_fits_on_no_sound_node_fails() {
+    let Some(cluster) = start("a file that is too large", 1, "") else { return };
+    // A node's cache takes the file, and leaves no room for the job's copy.
+    write(&cluster, "data", &"x".repeat(14 << 20));
+    cluster.command(0, "dcrun").args("--detach -i none --bcast data true").run().assert_status(0);
+    cluster.command(0, "dcctl").args("wait 1").run().assert_status(125);
+    cluster.wait_until_up(&NODES);
+}
+
+#[test]
 fn jobs_end_and_resume_on_a_read_only_disk() {
     let hooks = "prolog = '/bin/true'\nepilog = '/bin/true'";
     let Some(cluster) = start("a cancel on a read-only disk", 1, hooks) else { return };

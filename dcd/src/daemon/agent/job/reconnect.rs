@@ -24,14 +24,14 @@ impl<C: StarterChannel> NodeJob<C> {
                 self.state = NodeJobState::Connecting { pending, retry_at_ns: now_ns, since_ns: now_ns };
             }
             Err(_) if self.closing.is_some() => self.clean_up(false, actions),
-            Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
+            Err(JobOpenRefusal { why, is_lasting }) => {
                 self.state = NodeJobState::Gone;
                 actions.push(NodeJobAction::Log(format!("cannot set up the job: {why}")));
                 actions.push(NodeJobAction::CheckDisks);
                 actions.push(NodeJobAction::SendToScheduler(FromNode::CannotOpen {
                     job: self.uuid,
                     why: truncate_for_message(why),
-                    is_user_refused: of_user,
+                    is_lasting,
                 }));
             }
         }

@@ -190,7 +190,8 @@ impl Nodes<'_> {
     }
 
     /// Whether a node is neither lost nor drained, and is not about to go down.
-    pub(crate) fn is_node_in_service(self, id: NodeId) -> bool {
+    #[must_use]
+    pub fn is_node_in_service(self, id: NodeId) -> bool {
         let durable = &self.tables.durable;
         let Some(node_record) = durable.nodes.get(&id) else { return false };
         node_record.is_up && node_record.drain_reason.is_none() && !durable.control.closes_node(id)
