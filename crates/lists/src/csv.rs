@@ -6,6 +6,12 @@ use super::header::{HEADER_SEARCH_ROWS, find_header, has_number};
 use super::rows::{Row, RowReader, begins_with_colour};
 use super::table::{ListRow, SubtaskListBuilder};
 use super::{ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message};
+use dc_model::syntax::escape::escape_formula;
+
+/// Removes the apostrophe that a merge has put before a value, for a spreadsheet's sake.
+fn unescape_formula(cell: &[u8]) -> &[u8] {
+    cell.strip_prefix(b"'").filter(|value| *escape_formula(value) == *cell).unwrap_or(cell)
+}
 
 pub(super) fn parse_table(
     text: &[u8],
@@ -40,6 +46,7 @@ pub(super) fn parse_table(
     // Among numbers, #100000 is a row that is commented out.
     let begins_with_numbers = below.iter().any(|row| row.comment.is_none() && has_number(&row.texts()[..1]));
     let mut commented_rows = 0;
+    let is_merged = names.last().is_some_and(|name| name.starts_with(b"status"));
     for row in below.iter().cloned().map(Ok).chain(rows) {
         let row = row?;
         let mut values = row.texts();
@@ -60,6 +67,9 @@ pub(super) fn parse_table(
             return Err(at(row.line)(ListLineError::FieldCount { found, expected: names.len() }));
         }
         values.truncate(names.len());
+        if is_merged {
+            values.iter_mut().for_each(|value| *value = unescape_formula(value));
+        }
         // Spreadsheets separate fields by semicolons if their numbers have decimal commas.
         let mut with_points = Vec::new();
         if separator == b';' {

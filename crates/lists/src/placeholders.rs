@@ -32,7 +32,7 @@ pub(super) fn split_word<'a>(word: &'a [u8], columns: &[&[u8]]) -> Vec<WordPiece
         let is_doubled = before.ends_with(b"{") && word[after..].starts_with(b"}");
         let piece = match columns.iter().position(|column| column.eq_ignore_ascii_case(name)) {
             Some(column) => WordPiece::Column(column),
-            None if !looks_like_column(name) => continue,
+            None if !looks_like_column(name) && !is_formatted_column(name, columns) => continue,
             None if is_doubled => WordPiece::Text(name),
             None => WordPiece::Unknown(name),
         };
@@ -49,6 +49,20 @@ fn looks_like_column(name: &[u8]) -> bool {
     name.starts_with(char::is_alphabetic)
         && name.chars().all(|letter| letter.is_alphanumeric() || "_- ".contains(letter))
         && !AWK_STATEMENTS.contains(&first_word)
+}
+
+/// Whether a name is a column with a format of Python, as `x:03d` is. Left as it is, all rows would share that word.
+fn is_formatted_column(name: &[u8], columns: &[&[u8]]) -> bool {
+    let Some((column, format)) = str::from_utf8(name).ok().and_then(|name| name.split_once(':')) else {
+        return false;
+    };
+    let width = format
+        .strip_suffix(['d', 'e', 'f', 'g', 's'])
+        .or(format.strip_prefix('0').filter(|rest| !rest.is_empty()));
+    columns.iter().any(|known| known.eq_ignore_ascii_case(column.as_bytes()))
+        && width.is_some_and(|width| {
+            width.chars().all(|letter| letter.is_ascii_digit() || "<>.".contains(letter))
+        })
 }
 
 impl SubtaskListOptions {

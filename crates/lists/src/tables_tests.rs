@@ -200,6 +200,13 @@ fn rows_and_values_reach_the_program_as_they_were_saved() {
 fn a_name_in_braces_is_a_column_or_an_error() {
     let error = runs("csv", "eta\n1\n", "--eta={etta}").unwrap_err();
     assert_eq!(error, "{etta} is no column (the header has eta); write {{etta}} to give the program {etta}");
+    for word in ["out_{eta:03d}", "{eta:.2f}", "{eta:04}"] {
+        assert!(runs("csv", "eta\n1\n", word).unwrap_err().contains("is no column"), "{word}");
+    }
+    assert_eq!(
+        runs("csv", "eta\n1\n", "{eta} {eta:1} {eta:.a} {{eta:d}}").unwrap(),
+        "1 {eta:1} {eta:.a} {eta:d}"
+    );
     assert!(runs("txt", "a 1\n", "{name}").unwrap_err().contains("the list has no header"));
     assert_eq!(runs("txt", "a 1 x\n", "{{name}}").unwrap(), "{name} x");
     assert_eq!(
