@@ -6,18 +6,25 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+const DIRECTORY_PREFIX: &str = "queue-";
+
 #[derive(Debug)]
 pub struct PersonalQueue {
     directory: PathBuf,
 }
 
 impl PersonalQueue {
-    /// Hosts that share a home directory each have their own queue.
+    /// Hosts that share a home directory each have their own queue. One that runs stays this host's if its name changes, as
+    /// a laptop's does.
     #[must_use]
     pub fn of_user(user_dirs: &UserDirs) -> Option<Self> {
+        let state = user_dirs.state_home.as_ref()?.join("dc");
         let host = nix::unistd::gethostname().ok()?;
-        let name = format!("queue-{}", host.to_str()?.split('.').next()?);
-        Some(Self::at(user_dirs.state_home.as_ref()?.join("dc").join(name)))
+        let named = Self::at(state.join(format!("{DIRECTORY_PREFIX}{}", host.to_str()?.split('.').next()?)));
+        let entries = state.read_dir().into_iter().flatten().flatten();
+        let queues =
+            entries.filter(|entry| entry.file_name().as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes()));
+        Some(queues.map(|entry| Self::at(entry.path())).find(Self::is_running).unwrap_or(named))
     }
 
     #[must_use]

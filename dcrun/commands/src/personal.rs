@@ -192,19 +192,27 @@ fn start_daemon(
     Err(CliError::message(format!("{daemon} does not start: {last_line}; see {}", quoted(&log_path))))
 }
 
+fn running_job(queue: &PersonalQueue) -> Result<Option<u64>, CliError> {
+    let jobs = connect(queue)?.list_jobs(Vec::new(), false, &())?;
+    Ok(jobs.iter().find(|job| job.status.is_none() && job.cores > 0).map(|job| job.id))
+}
+
 fn stop(queue: &PersonalQueue, force: bool, printer: &mut CommandPrinter<'_>) -> Result<(), CliError> {
     if !queue.is_running() && queue.pid_of("dcd").is_none() {
         return printer.print_line("you have no queue running on this machine");
     }
-    if !force {
-        let unknown = |error| CliError::message(format!("{error}; --force stops the queue whatever runs"));
-        let jobs = connect(queue).map_err(unknown)?.list_jobs(Vec::new(), false, &())?;
-        if let Some(job) = jobs.iter().find(|job| job.status.is_none() && job.cores > 0) {
-            let id = job.id;
-            return Err(CliError::message(format!(
-                "job {id} runs: dcctl wait {id} waits for it, and --force kills it"
-            )));
-        }
+    if force
+        && queue.pid_of("dcd").is_none()
+        && let Ok(Some(id)) = running_job(queue)
+    {
+        let remedy = "dcctl personal start starts it again";
+        return Err(CliError::message(format!("only dcd could kill job {id}, and it has died: {remedy}")));
+    }
+    let unknown = |error| CliError::message(format!("{error}; --force stops the queue whatever runs"));
+    if !force && let Some(id) = running_job(queue).map_err(unknown)? {
+        return Err(CliError::message(format!(
+            "job {id} runs: dcctl wait {id} waits for it, and --force kills it"
+        )));
     }
     // A scheduler that saw the ranks die would count their jobs as failed.
     stop_daemon(queue, "dcsched", Signal::SIGTERM)?;

@@ -60,7 +60,12 @@ pub(super) fn prepare_resumed_job(
         Some(None) => {
             return refused(exit::ALREADY_RUNNING, &format!("has not ended: dcrun --attach {id} follows it"));
         }
-        Some(Some(exit::OK)) => return Ok(None),
+        Some(Some(exit::OK)) if changes.merges.is_empty() => return Ok(None),
+        Some(Some(exit::OK)) => {
+            let why =
+                "has succeeded, and cannot be merged again: that needs a job with --continue DIR and --keep";
+            return refused(exit::DC_ERROR, why);
+        }
         _ => {}
     }
     let end = end_at_scheduler(&mut connection, id)?;

@@ -193,3 +193,48 @@ fn a_merge_on_a_node_leaves_no_copies_if_it_fails_or_is_killed() {
         assert_eq!(desk.output(&format!("cat seen; {copies}")), "");
     }
 }
+
+#[test]
+fn a_personal_queue_without_its_dcd_does_not_claim_to_have_killed_its_jobs() {
+    let desk = Desk::with_personal_queue();
+    desk.output("dcbatch --wrap 'touch began; sleep 600'; until [ -e began ]; do sleep 0.05; done");
+    desk.output("pid=$(cat $XDG_STATE_HOME/dc/*/dcd.pid); kill -9 $pid; while grep -qs dcd /proc/$pid/cmdline; do sleep 0.05; done");
+    desk.run("dcctl personal stop --force", 125).assert_stderr(&["job 1", "dcctl personal start"]);
+    desk.output("dcctl personal start; dccancel 1; ! dcctl wait 1");
+}
+
+#[test]
+fn a_personal_queue_is_found_after_its_host_has_got_another_name() {
+    let desk = Desk::with_personal_queue();
+    if desk.command("unshare -cu --keep-caps true").run().code() != 0 {
+        return dc_test_support::skip!("no user namespaces here");
+    }
+    let stop = "unshare -cu --keep-caps sh -ec 'hostname renamed; dcctl personal stop'";
+    assert!(desk.output(stop).starts_with("your queue is stopped"));
+}
+
+#[test]
+fn a_job_that_has_succeeded_at_its_scheduler_is_not_merged_again_in_name_only() {
+    let desk = Desk::on_cluster();
+    desk.output("dcrun --detach -i none -n 1 --merge concat:first echo a; dcctl wait 1; dcrun --resume 1");
+    desk.run("dcrun --resume 1 --merge concat:second", 125).assert_stderr(&["cannot be merged again"]);
+}
+
+#[test]
+fn the_text_of_a_script_is_not_among_the_arguments_of_its_shell() {
+    let desk = Desk::on_cluster();
+    desk.output("dcbatch -W -o out --wrap 'KEY=secret; cat /proc/$$/cmdline; env'");
+    let seen = desk.run("cat out", 0).stdout_text();
+    assert!(seen.starts_with("sh\0") && seen.contains("DC_JOB_ID") && !seen.contains("KEY=secret"), "{seen}");
+}
+
+#[test]
+fn a_merged_table_gives_its_parameters_back_as_they_were() {
+    let desk = Desk::on_one_machine();
+    desk.output(
+        "printf '%s\\n' flag -O2 -1 >flags.csv; dcrun --subtasks flags.csv --merge table:out.csv true {flag}",
+    );
+    assert_eq!(desk.output("grep -c \\' out.csv; dcrun -n 1 --subtasks out.csv echo {flag}"), "1 -O2 -1");
+    desk.dir.write("own.csv", "flag\n'-O2\n");
+    assert_eq!(desk.output("dcrun --subtasks own.csv echo {flag}"), "'-O2");
+}
