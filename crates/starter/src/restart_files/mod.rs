@@ -10,7 +10,7 @@ mod watcher;
 mod watches;
 
 pub use files::glob::FileGlob;
-pub use files::numbered::{RestartFileNames, numbered_restart_files};
+pub use files::numbered::{RestartFileNames, found_restart_files};
 pub use watcher::restore::{BEGINS_AGAIN_NOTICE, NO_RESTART_NOTICE, NO_START_NOTICE};
 pub(crate) use watches::{RestartFileWatches, WatchAction, pass_on_request_of_script};
 

@@ -87,6 +87,7 @@ impl<B: Backend> RunLoop<B> {
         );
         let RunExitSummary { status, is_kept, advice } = self.backend.finish(Some(status));
         let reporter = self.backend.reporter();
+        crate::reuse::note_made_files(&reporter.record);
         crate::reuse::wait_for_file_clock(&reporter.record, is_kept);
         let is_unsaved = status == exit::OK && saved.save_cost_error.is_some();
         let status = reporter.final_exit_status(if is_unsaved { exit::DC_ERROR } else { status });

@@ -97,7 +97,7 @@ impl KeptRows {
         }
         // Nobody can take the lines of one row out of a file of all.
         let repeats_rows = self.fates.iter().any(|fate| matches!(fate, RowFate::Moved | RowFate::Outdated));
-        if repeats_rows && has_one_output_file(record) {
+        if (repeats_rows || self.dropped > 0) && has_one_output_file(record) {
             let kept = self.fates.iter_mut().filter(|fate| matches!(fate, RowFate::Kept(_)));
             kept.for_each(|fate| *fate = RowFate::Outdated);
         }

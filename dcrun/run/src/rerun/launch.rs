@@ -116,7 +116,7 @@ fn check_options(job: &SavedJob) -> Result<(), RerunError> {
 }
 
 /// What makes the result of a job without rows outdated. Its own output may be among that, since its end is not known.
-fn change_of_whole_job(job: &SavedJob) -> Option<Change> {
+pub(super) fn change_of_whole_job(job: &SavedJob) -> Option<Change> {
     let cwd = PathBuf::from(job.cwd.clone());
     SourceCheck::changed_program(&job.programs)
         // A sweep has no rows either if the disk had no room for them.
@@ -151,7 +151,8 @@ pub(super) fn collect_done_work(
         }
     } else if ended.has_succeeded() {
         let label = job.label();
-        if let Some(change) = change_of_whole_job(job).filter(|_| !order.force) {
+        let lost = || job.sources().lost_output(&PathBuf::from(job.cwd.clone()), order.output);
+        if let Some(change) = change_of_whole_job(job).or_else(lost).filter(|_| !order.force) {
             return Err(RerunError::Outdated {
                 job: label,
                 why: format!("the job has succeeded, but {change}"),

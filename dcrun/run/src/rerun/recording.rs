@@ -5,14 +5,14 @@ use super::{RerunError, RerunOrder, environment, followers};
 use crate::kernel::program::{commands_in, find_wrapped_program};
 use crate::rerun_store;
 use crate::rerun_store::{SavedInput, SavedJob, room};
-use crate::reuse::{Change, HashedFile, RunEnd, SourceCheck, Sources};
+use crate::reuse::{Change, HashedFile, MADE_FILES_EXTENSION, MadeFiles, RunEnd, SourceCheck, Sources};
 use dc_client::SchedulerTarget;
 use dc_model::JobUuid;
 use dc_model::cluster::Waits;
 use dc_model::format::plural;
 use dc_model::job::{FileIdentity, JobRecord, MergeKind};
 use dc_spool::result::{Row, RowFile, RowFileWriter, RowState};
-use dc_starter::restart_files::numbered_restart_files;
+use dc_starter::restart_files::found_restart_files;
 use dc_sys::files::escaped;
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
@@ -97,10 +97,13 @@ impl Recording {
     }
 
     /// Refuses a rerun in which work that has to begin anew would start from the restart files of an earlier job.
-    /// `begins_anew` tells that by the number of a subtask or task.
-    fn check_restart_files(record: &JobRecord, begins_anew: impl Fn(u32) -> bool) -> Result<(), RerunError> {
+    /// `begins_anew` tells that by the number of a subtask or task; `None` stands for the whole job.
+    fn check_restart_files(
+        record: &JobRecord,
+        begins_anew: impl Fn(Option<u32>) -> bool,
+    ) -> Result<(), RerunError> {
         let Some(options) = &record.options.node.restart_files else { return Ok(()) };
-        let mut files = numbered_restart_files(options, &record.cwd).unwrap_or_default();
+        let mut files = found_restart_files(options, &record.cwd);
         files.retain(|number, _| begins_anew(*number));
         match files.values().next() {
             Some(file) => {
@@ -113,7 +116,9 @@ impl Recording {
     /// Like [`Self::check_restart_files`], for a job without rows. Other ranks have other blocks.
     pub(super) fn check_restart_files_of_ranks(&self, record: &JobRecord) -> Result<(), RerunError> {
         let Some((earlier, order)) = &self.earlier else { return Ok(()) };
-        Self::check_restart_files(record, |_| order.all || order.options.ntasks != earlier.options.ntasks)
+        let is_outdated = order.all || !order.force && super::launch::change_of_whole_job(earlier).is_some();
+        let has_other_ranks = order.options.ntasks != earlier.options.ntasks;
+        Self::check_restart_files(record, |rank| is_outdated || has_other_ranks && rank.is_some())
     }
 
     /// Adds the programs that shell code plainly names, as in `./fit`, `python3 fit.py` and `. ./setup.sh`.
@@ -190,6 +195,7 @@ impl Recording {
         let stdin = &record.options.streams.original_stdin;
         let hashed = [self.job.programs.as_slice(), &self.job.copied].concat();
         let mut check = SourceCheck::new(record, earlier.sources(), end, &hashed, stdin);
+        check.made_files = MadeFiles::read(&earlier.file("rows"));
         let keeps_nothing = order.all || !earlier.has_rows || !earlier.file("rows").exists();
         let mut files = None;
         if !keeps_nothing {
@@ -225,8 +231,9 @@ impl Recording {
         let is_new = |fate: &RowFate| !matches!(fate, RowFate::Kept(_) | RowFate::NotDone);
         let new_rows = rows.iter().zip(&kept.fates).filter(|(_, fate)| is_new(fate));
         let new_rows = HashSet::<u32>::from_iter(new_rows.map(|((number, _), _)| *number));
-        Self::check_restart_files(record, |number| new_rows.contains(&number))?;
+        Self::check_restart_files(record, |number| number.is_some_and(|it| new_rows.contains(&it)))?;
         let sources = check.renewed_sources(Sources::of_job(record));
+        let made_files = check.made_files;
         sources.store_in(record);
         self.sources.clone_from(&record.options.sources);
         if keeps_nothing {
@@ -247,6 +254,7 @@ impl Recording {
             outdated += usize::from(state == RowState::Outdated);
             writer.push_copy(Row { key, number, state }, file, stored)?;
         }
+        made_files.write(&self.job.file("rows"))?;
         writer.commit(true)?;
         self.keeps_rows = kept.count() > 0;
         order.say(&format!("rerun of job {label}: keeps {}{}", count(kept.count()), kept.describe_running()));
@@ -276,7 +284,9 @@ impl Recording {
             writer.push(Row { key, number, state: RowState::ToRun })?;
         }
         // A step has the same uuid in each run of its script.
-        let _ = std::fs::remove_file(self.job.file("done"));
+        for extension in ["done", MADE_FILES_EXTENSION] {
+            let _ = std::fs::remove_file(self.job.file(extension));
+        }
         Ok(writer.commit(false)?)
     }
 
@@ -304,7 +314,8 @@ impl Recording {
         }
         self.is_saved = true;
         self.job.environment = environment::save(&self.job.directory).ok()?;
-        if self.job.has_rows || Sources::parse(&self.sources).has_files() {
+        let sources = Sources::parse(&self.sources);
+        if self.job.has_rows || sources.has_files() || sources.has_output() {
             rerun_store::write_private(&self.job.file("sources"), &self.sources).ok()?;
         }
         self.job.append().ok()?;

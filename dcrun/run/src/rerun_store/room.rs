@@ -53,8 +53,9 @@ fn stored_sweeps(rows_file: &Path) -> Vec<StoredSweep> {
 fn remove_sweep(rows_file: &Path) -> bool {
     // The file of rows goes first, since the other means nothing without it.
     let had_rows = fs::remove_file(rows_file).is_ok();
-    let _ = fs::remove_file(rows_file.with_extension("done"));
-    let _ = fs::remove_file(rows_file.with_extension(UNFINISHED));
+    for extension in ["done", crate::reuse::MADE_FILES_EXTENSION, UNFINISHED] {
+        let _ = fs::remove_file(rows_file.with_extension(extension));
+    }
     had_rows
 }
 

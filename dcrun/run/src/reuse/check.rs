@@ -7,7 +7,7 @@ use super::members::{Members, Places};
 use super::names::{OwnNames, file_of_subtask, reads_own_stdin, shared_names, stdin_name};
 use super::pipe::PipedInput;
 use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
-use super::{HashedFile, OutputFile, RunEnd, Sources, StdoutKind};
+use super::{HashedFile, MadeFiles, OutputFile, RunEnd, Sources, StdoutKind};
 use dc_model::Subtask;
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, StdinOption};
 use dc_starter::restart_files::RestartFileNames;
@@ -42,6 +42,8 @@ pub enum Change {
     NoPipe,
     #[error("{} has lost the output of finished subtasks", escaped(.0))]
     OutputGone(PathBuf),
+    #[error("{} is gone, which finished work has written", escaped(.0))]
+    FileGone(PathBuf),
     #[error(
         "the file of > lacks what the job has printed so far; a job with --merge, or >> in each run, keeps that"
     )]
@@ -59,6 +61,7 @@ pub(crate) struct SourceCheck<'a> {
     /// The device and inode of the files that are compared by their content, or that dc writes.
     no_inputs: Vec<(u64, u64)>,
     pub(crate) restart_files: RestartFileNames,
+    pub(crate) made_files: MadeFiles,
     /// For each name that was looked up, the name of its first file that has changed.
     known: HashMap<PathBuf, Option<PathBuf>>,
     own_names: OwnNames<'a>,
@@ -101,6 +104,7 @@ impl<'a> SourceCheck<'a> {
             end,
             no_inputs,
             restart_files: RestartFileNames::new(record.options.node.restart_files.as_deref()),
+            made_files: MadeFiles::of_job(record),
             known: HashMap::new(),
             names_of_all: own_names.of_all(),
             own_names,
@@ -116,9 +120,14 @@ impl<'a> SourceCheck<'a> {
         if let Some(change) = self.first_change(&names) {
             return Some(change);
         }
+        if self.record.options.mpi.is_some() || self.record.subtasks.len() <= 1 {
+            return None;
+        }
+        if let Some(change) = self.first_change(&self.names_of_all.clone()) {
+            return Some(change);
+        }
         // A subtask that has ended may have read what another one, or the user, has replaced since.
-        let are_independent = self.record.options.mpi.is_none() && self.record.subtasks.len() > 1;
-        let name = self.names_of_all.iter().find(|name| are_independent && self.differs_from_note(name))?;
+        let name = self.names_of_all.iter().find(|name| self.differs_from_note(name))?;
         Some(Change::DuringRun(locate(self.record, name)))
     }
 
@@ -180,8 +189,12 @@ impl<'a> SourceCheck<'a> {
         is_missing && reads_own_stdin(self.record, number)
     }
 
-    /// The file of `-o` of a finished subtask, if it was removed or emptied.
+    /// A file that a finished subtask has written and that was removed, or its file of `-o` if that was emptied.
     pub(crate) fn lost_output(&self, number: u32, subtask: &Subtask) -> Option<Change> {
+        let own = self.own_names.maybe_written(number, subtask);
+        if let Some(name) = own.iter().chain(&self.names_of_all).find(|name| self.was_removed(name)) {
+            return Some(Change::FileGone(locate(self.record, name)));
+        }
         let Some(OutputTarget::File(pattern)) = &self.record.options.streams.stdout else { return None };
         let path = self.record.cwd.join(file_of_subtask(self.record, pattern, number, subtask)?);
         let is_lost = match path.metadata() {
@@ -247,6 +260,16 @@ impl<'a> SourceCheck<'a> {
             given => given,
         };
         sources
+    }
+
+    /// A run that was killed or detached has noted no files, but a directory that is younger than its end has none of them.
+    fn was_removed(&self, name: &Path) -> bool {
+        let path = Places::of_job(self.record).path_of(name);
+        let is_in_new_directory = || {
+            let directory = path.parent().filter(|_| name.components().count() > 1);
+            matches!(directory.map(Path::metadata), Some(Ok(found)) if created_ns(&found) > self.end.time_ns)
+        };
+        (self.made_files.contains(self.record, name) || is_in_new_directory()) && !path.exists()
     }
 
     fn has_pipe_changed(&self) -> bool {

@@ -5,6 +5,7 @@
 
 mod check;
 mod fingerprint;
+mod made_files;
 mod members;
 mod names;
 mod output;
@@ -13,6 +14,7 @@ mod sources;
 
 pub(crate) use check::{Change, SourceCheck};
 pub(crate) use fingerprint::file_fingerprint;
+pub(crate) use made_files::{MADE_FILES_EXTENSION, MadeFiles, note_made_files};
 pub(crate) use members::{Members, Places};
 pub(crate) use names::{names_in_arguments, names_of_any_subtask, output_name_matches};
 pub(crate) use output::{OutputFile, StdoutKind};

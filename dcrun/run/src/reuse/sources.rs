@@ -2,13 +2,13 @@
 //!
 //! The cost of this does not grow with the job: only its first names are looked up, and only small files are read.
 
-use super::OutputFile;
 use super::members::{Members, Places};
-use super::names::{OwnNames, numbered_subtasks, shared_names};
+use super::names::{OwnNames, file_of_subtask, numbered_subtasks, shared_names};
 use super::pipe::PipedInput;
+use super::{Change, OutputFile};
 use dc_client::history::JobLogPath;
 use dc_model::Record;
-use dc_model::job::{FileIdentity, JobRecord, OriginalStdin};
+use dc_model::job::{FileIdentity, JobRecord, OriginalStdin, OutputTarget};
 use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
 use dc_spool::journal::JobJournalReplay;
 use dc_spool::spool::Spool;
@@ -112,6 +112,9 @@ pub(crate) struct Sources {
     /// The length and the inode of the file on standard output.
     pub(super) output_bytes: u64,
     pub(super) output_inode: Option<u64>,
+    /// The merged files, and the first subtask's file of `-o`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    outputs: Vec<JobLogPath>,
 }
 
 /// Notes the sources of a new job in its record. `sent` are the files of `--bcast`, and `of_recipe` those that its input
@@ -136,6 +139,7 @@ impl Sources {
             has_more: record.subtasks.len() as usize > NOTED_SUBTASKS_MAX,
             output_bytes: OutputFile::at_start().map_or(0, |file| file.len),
             output_inode: OutputFile::at_start().map(|file| file.inode),
+            outputs: output_files(record).map(|path| path.as_path().into()).collect(),
             ..Self::default()
         };
         let own = OwnNames::of_job(record);
@@ -206,6 +210,21 @@ impl Sources {
         self.has_more || self.files.iter().any(|(_, state)| !matches!(state, FileState::Absent))
     }
 
+    pub(crate) fn has_output(&self) -> bool {
+        self.output_inode.is_some() || !self.outputs.is_empty()
+    }
+
+    /// What has become of the output of a job that has succeeded. `stdout` is that of its rerun.
+    pub(crate) fn lost_output(&self, cwd: &Path, stdout: Option<OutputFile>) -> Option<Change> {
+        if stdout
+            .is_some_and(|file| Some(file.inode) == self.output_inode && !file.is_appended && file.len == 0)
+        {
+            return Some(Change::OutputEmptied);
+        }
+        let mut paths = self.outputs.iter().map(|name| cwd.join(PathBuf::from(name.clone())));
+        paths.find(|path| !path.exists()).map(Change::FileGone)
+    }
+
     /// The first noted file that differs, whoever has written it.
     pub(crate) fn first_differing(&self, cwd: &Path) -> Option<PathBuf> {
         for (name, state) in &self.files {
@@ -228,6 +247,19 @@ impl FileState {
             Self::Present { hash, .. } => *hash != content_hash(path),
         }
     }
+}
+
+fn output_files(record: &JobRecord) -> impl Iterator<Item = PathBuf> {
+    let merges = record.options.merges.iter().filter(|merge| !merge.kind.is_command());
+    let of_option = match (&record.options.streams.stdout, numbered_subtasks(record).next()) {
+        (Some(OutputTarget::File(pattern)), Some((number, first)))
+            if first.cells > 0 && record.submitted_script().is_none() =>
+        {
+            file_of_subtask(record, pattern, number, first).map(|name| record.cwd.join(name))
+        }
+        _ => None,
+    };
+    merges.map(|merge| merge.path.clone()).chain(of_option)
 }
 
 /// The file that a shell would take for a name. The system's programs differ between hosts, so they do not count.

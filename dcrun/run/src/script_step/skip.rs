@@ -32,6 +32,8 @@ use thiserror::Error;
 /// How long the writer of a step's standard input gets to finish.
 const PIPE_WRITER_TIMEOUT_MS: u16 = 5000;
 const READ_MEMBERS_MAX: usize = 128;
+/// The record of a step has room for this many.
+const WRITTEN_FILES_MAX: usize = 8;
 
 #[derive(Debug, Error)]
 pub enum SkipError {
@@ -66,6 +68,10 @@ struct StepDetails {
     output_size: u64,
     /// The length of the file of `>>` at the step's end; 0 if the step has added nothing.
     appended_size: u64,
+    /// A hash of the merged files at the step's end; 0 if it is unknown.
+    merged_hash: u64,
+    /// For the first of the named files that the step has written, the [`state_hash`] from before that.
+    overwritten_states: Vec<u64>,
 }
 
 impl StepDetails {
@@ -73,9 +79,15 @@ impl StepDetails {
         let Self { call, inputs, tmpdir, has_left_temporary_files, program, .. } = self;
         let settings = format_settings(&call.settings);
         let of_first = format_settings(&call.settings_of_first);
+        let overwritten = String::from_iter(self.overwritten_states.iter().map(|state| format!(" {state}")));
         format!(
-            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {} {}",
-            call.position, self.read_files, self.read_files_hash, self.output_size, self.appended_size
+            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {} {} {}{overwritten}",
+            call.position,
+            self.read_files,
+            self.read_files_hash,
+            self.output_size,
+            self.appended_size,
+            self.merged_hash
         )
     }
 
@@ -93,7 +105,11 @@ impl StepDetails {
         let read_files_hash = words.next().unwrap_or("0").parse().ok()?;
         let output_size = words.next().unwrap_or("0").parse().ok()?;
         let appended_size = words.next().unwrap_or("0").parse().ok()?;
+        let merged_hash = words.next().unwrap_or("0").parse().ok()?;
+        let overwritten_states = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
         Some(Self {
+            merged_hash,
+            overwritten_states,
             appended_size,
             call,
             inputs,
@@ -245,11 +261,27 @@ impl SkippableStep {
             Some("its file of >> has lost output")
         } else if !self.merged_files.iter().all(|file| file.exists()) {
             Some("its merged file is gone")
+        } else if differs(done.merged_hash, self.hash_merged_files()) {
+            Some("its merged file has changed")
+        } else if self
+            .named_files
+            .iter()
+            .enumerate()
+            .any(|(index, (_, now))| done.overwritten_states.contains(&state_hash(index, now.as_deref())))
+        {
+            Some("a file that it has written is gone, or is again as it was before")
         } else if self.output.is_none() && is_output_collected() {
             Some("its output goes into a pipe or a file of >; with -o or >> it would be skipped")
         } else {
             None
         }
+    }
+
+    fn hash_merged_files(&self) -> u64 {
+        hash64(
+            format!("{:?}", Vec::from_iter(self.merged_files.iter().map(|file| file_fingerprint(file))))
+                .as_bytes(),
+        )
     }
 
     /// A hash of the named files whose bits are set. `None` if one is gone, as when a later step has consumed it.
@@ -287,11 +319,15 @@ impl SkippableStep {
 
     fn record(&self, at: &ProcessEnv) -> Result<(), SkipError> {
         let mut read_files = 0;
+        let mut overwritten_states = Vec::new();
         for (bit, (path, at_start)) in self.named_files.iter().enumerate() {
-            if at_start.is_some() && fingerprint(path, &self.cwd) == *at_start {
+            if fingerprint(path, &self.cwd) != *at_start {
+                overwritten_states.push(state_hash(bit, at_start.as_deref()));
+            } else if at_start.is_some() {
                 read_files |= 1 << bit;
             }
         }
+        overwritten_states.truncate(WRITTEN_FILES_MAX);
         let details = StepDetails {
             // Calls that run side by side may have started since this one.
             call: CommandCalls::read(&self.calls_log, self.command)?.identity(self.call),
@@ -299,6 +335,8 @@ impl SkippableStep {
             tmpdir: self.tmpdir,
             has_left_temporary_files: count_temporary_files(at) > self.temporary_file_count,
             program: self.program,
+            merged_hash: self.hash_merged_files(),
+            overwritten_states,
             read_files,
             read_files_hash: self.hash_files(read_files).unwrap_or(0),
             output_size: self.output.as_deref().map_or(0, output_size),
@@ -311,6 +349,11 @@ impl SkippableStep {
         }
         Ok(())
     }
+}
+
+/// Stands for one state of the named file with this index. A file that is absent has no fingerprint.
+fn state_hash(index: usize, fingerprint: Option<&str>) -> u64 {
+    hash64(format!("{index} {fingerprint:?}").as_bytes())
 }
 
 fn hash_program(job: &NewJobRequest, at: &ProcessEnv) -> Option<u64> {

@@ -8,21 +8,13 @@ use dc_model::{Rank, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// For each number, an existing file that a subtask or array task with that number would start from. Returns `None` if
-/// the program cannot find another job's files by its number.
+/// For each number, an existing file that a new subtask or array task with that number would find by itself. `None` stands
+/// for all.
 #[must_use]
-pub fn numbered_restart_files(options: &RestartFileOptions, cwd: &Path) -> Option<BTreeMap<u32, String>> {
-    if options.names_checkpoint() {
-        return None;
-    }
-    let patterns = patterns_of(options.patterns.iter().filter(|typed| FileGlob::is_per_subtask(typed)))?;
-    let mut files = BTreeMap::new();
-    for file in patterns.list(cwd).into_iter().filter(|file| !file.is_empty_directory) {
-        if let Some(number) = file.rank {
-            files.insert(number, file.matched);
-        }
-    }
-    Some(files)
+pub fn found_restart_files(options: &RestartFileOptions, cwd: &Path) -> BTreeMap<Option<u32>, String> {
+    let patterns = patterns_of(options.patterns.iter()).filter(|_| !options.names_checkpoint());
+    let files = patterns.iter().flat_map(|patterns| patterns.list(cwd));
+    files.filter(|file| !file.is_empty_directory).map(|file| (file.rank, file.matched)).collect()
 }
 
 /// The names of the restart files of all subtasks.

@@ -137,7 +137,10 @@ impl EarlierWork<'_> {
                 entry.attempt > Attempt(0) && (owners.contains(&None) || owners.contains(&Some(number)));
             if is_kept || has_own_files || self.has_checkpoint(id, entry) {
                 has_work = true;
-                if let Some(change) = subtask.and_then(|subtask| sources.own_change(number, subtask)) {
+                let lost =
+                    subtask.filter(|_| is_kept).and_then(|subtask| sources.lost_output(number, subtask));
+                if let Some(change) = subtask.and_then(|subtask| sources.own_change(number, subtask)).or(lost)
+                {
                     if !self.can_repeat(record, entry) {
                         return Err(change.into());
                     }
@@ -149,10 +152,6 @@ impl EarlierWork<'_> {
             }
             if !is_kept && sources.lacks_pipe(number) {
                 return Err(Change::NoPipe.into());
-            }
-            if is_kept && let Some(change) = subtask.and_then(|subtask| sources.lost_output(number, subtask))
-            {
-                return Err(change.into());
             }
             keeps_finished |= is_kept;
         }

@@ -469,3 +469,105 @@ fn a_script_with_a_save_is_not_resumed_on_another_argument_file() {
     desk.run("touch go; sleep 0.02; echo 22 >setup; dcrun --resume 1", 125)
         .assert_stderr(&["setup has changed"]);
 }
+
+#[test]
+fn a_row_whose_file_was_removed_runs_again() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        for command in ["cp {file} {file}.out", "sh -c 'cat {file} >{file}.out'"] {
+            desk.output(&format!("{FILES}; dcrun --subtasks files.csv {command}; dcrun --rerun; rm a.out"));
+            desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 2 rows", "a.out is gone"]);
+            assert_eq!(desk.output("rm b.out; dcrun --rerun; cat ?.out; rm ?.out"), "1 2 bad", "{command}");
+        }
+        // An input that has served its purpose is no lost output.
+        desk.output("dcrun --subtasks files.csv wc {file}; rm a");
+        desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 3 rows"]);
+    }
+}
+
+#[test]
+fn a_resume_makes_removed_files_again() {
+    let desk = Desk::on_one_machine();
+    desk.run(
+        &format!("{FILES}; dcrun -n 1 --subtasks files.csv sh -c 'grep -v bad {{file}} >{{file}}.out'"),
+        1,
+    );
+    assert_eq!(desk.output("rm ?.out; echo 3 >c; dcrun --resume; cat ?.out"), "1 2 3");
+}
+
+#[test]
+fn a_requeued_script_that_clears_its_parts_gets_all_of_them() {
+    for (option, days) in [
+        ("--merge table:all.csv", 30),
+        ("--merge table:all.csv", 0),
+        ("--merge table:all.csv --continue job", 30),
+    ] {
+        let desk = Desk::on_cluster();
+        desk.dir.write(
+            "part",
+            "[ $1 != 3 ] || [ -e again ] || { touch again; dcctl requeue 1; sleep 600; }; echo $1 >$2",
+        );
+        let step =
+            format!("DC_RERUN_DAYS={days} dcrun -n 1 --subtasks runs.csv {option} sh part {{x}} parts/{{x}}");
+        desk.dir.write("job.sh", format!("#!/bin/sh\nrm -rf parts; mkdir parts; {step}"));
+        let parts = desk.output("dcbatch -W --requeue --open-mode=append job.sh >/dev/null; cat parts/*");
+        assert_eq!(parts, "1 2 3", "{step}");
+    }
+}
+
+#[test]
+fn a_finished_step_runs_again_if_the_script_has_undone_it() {
+    let desk = Desk::on_cluster();
+    let script = "#!/bin/sh
+        echo 1 >data; dcrun --skip-if-done sed -i s/1/2/ data
+        rm -f copy; dcrun --skip-if-done cp data copy
+        dcrun --skip-if-done --subtasks runs.csv --merge concat:all echo {x}; echo end >>all
+        dcrun --skip-if-done ./model 7
+        [ -e again ] || { touch again; dcctl requeue $DC_JOB_ID; sleep 600; }";
+    desk.dir.write("job", script);
+    assert_eq!(desk.output("dcbatch -W --requeue job >/dev/null; cat data copy all ran"), "2 2 1 2 3 end 7");
+}
+
+#[test]
+fn an_input_of_all_rows_is_one_also_after_a_placeholder() {
+    let desk = Desk::on_one_machine();
+    desk.output("echo 1 >setup; dcrun --subtasks runs.csv --merge concat:all sh -c 'true {x}; cat setup'");
+    assert_eq!(desk.output("echo 7 >setup; dcrun --rerun >/dev/null; cat all"), "7 7 7");
+}
+
+#[test]
+fn a_shared_output_file_keeps_no_row_that_the_table_has_lost() {
+    let desk = Desk::on_one_machine();
+    desk.output("dcrun -n 1 --subtasks runs.csv -o all echo {x}; sed -i s/2/5/ runs.csv");
+    assert_eq!(desk.output("dcrun --rerun; cat all"), "1 5 3");
+}
+
+#[test]
+fn an_outdated_job_does_not_begin_anew_on_its_old_restart_file() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("go-on", "[ -e state ] || { cp $1 state; exit 1; }; cat state");
+    desk.run("echo 1 >in; dcrun --restarts 0 --checkpoint-files state sh go-on in", 1);
+    for options in ["", "--all"] {
+        desk.run(&format!("echo 2 >in; dcrun --rerun {options}"), 125).assert_stderr(&["such as state"]);
+    }
+    assert_eq!(desk.output("echo 1 >in; dcrun --rerun"), "1");
+}
+
+#[test]
+fn a_job_without_rows_is_not_done_once_its_output_is_gone() {
+    let desk = Desk::on_one_machine();
+    for job in ["-o out echo 1", "--result stdout --merge concat:out echo 1"] {
+        desk.output(&format!("dcrun -n 1 {job}; dcrun --rerun; rm out"));
+        desk.run("dcrun --rerun", 125).assert_stderr(&["out is gone", "--all"]);
+    }
+    desk.run("dcrun -n 1 echo 1 >out; dcrun --rerun >>out; dcrun --rerun >out", 125)
+        .assert_stderr(&["file of >"]);
+}
+
+#[test]
+fn a_misspelt_sbatch_line_is_refused() {
+    let desk = Desk::on_cluster();
+    for (mark, status) in [("#SBACTH", 125), ("#sbatch", 125), ("##SBATCH", 0)] {
+        desk.dir.write("job", format!("#!/bin/sh\n{mark} --array=1-2\ntrue\n"));
+        desk.run("dcbatch -W job", status);
+    }
+}
