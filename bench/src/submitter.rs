@@ -56,7 +56,7 @@ impl BenchSubmitter {
         let from = FrameSenderSet::new(&[FrameSender::Local]);
         let rules: Vec<_> = TO_CLIENT_KINDS
             .iter()
-            .map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 })
+            .map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.1 })
             .collect();
         let settings = LinkSettings {
             outbox_bytes_max: 16 << 20,

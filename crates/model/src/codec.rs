@@ -1,4 +1,4 @@
-//! Little-endian encoding with bounds checks, for messages and files. Allocations are limited by the size of the
+//! Little-endian encoding with bounds checks, for files and for the pipes between the starter's own processes. Allocations are limited by the size of the
 //! input, not by lengths it claims. [`layouts!`](crate::layouts) describes a type's bytes once, for both directions.
 
 mod layout;

@@ -1,6 +1,7 @@
 //! Identifiers: subtasks, attempts, ranks, jobs, nodes, steps and instants, each a type of its own.
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// An instant on the job's own monotonic axis, in nanoseconds.
@@ -12,7 +13,7 @@ pub type KernelStep = u64;
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $inner:ty) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
         pub struct $name(pub $inner);
 
         impl fmt::Display for $name {
@@ -41,7 +42,7 @@ number! {
 macro_rules! serial_number {
     ($(#[$doc:meta])* $name:ident, $inner:ty) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
         pub struct $name(pub $inner);
 
         impl $name {
@@ -113,7 +114,7 @@ impl Attempt {
 }
 
 /// Identifies a checkpoint of a subtask by attempt and step. The newest checkpoint compares greatest.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Restart {
     /// The attempt that wrote the checkpoint.
     pub attempt: Attempt,
@@ -128,7 +129,7 @@ impl fmt::Display for Restart {
 }
 
 /// A job's unique name, used in every file: 128 random bits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct JobUuid(pub [u8; 16]);
 
 impl JobUuid {

@@ -1,6 +1,8 @@
 //! What happens to a node's ranks when its lease expires.
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum LeaseExpiryAction {
     /// Kill the ranks. Also the default of a starter that has received no [`LeaseTerms`].
@@ -11,7 +13,7 @@ pub enum LeaseExpiryAction {
     Run = 2,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LeaseTerms {
     pub on_expiry: LeaseExpiryAction,
     /// Ranks that outlive the lease are killed this long after its end.

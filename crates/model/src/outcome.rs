@@ -1,6 +1,7 @@
 //! The outcome of an attempt, and the description of its result.
 
 use crate::exit;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Defines the launch stages, numbered for the wire and the journal.
@@ -73,7 +74,7 @@ stages! {
     Spool = 19, "write to the node's spool";
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Outcome {
     /// The process exited with this status.
     Exited(u8),
@@ -235,7 +236,7 @@ impl fmt::Display for Outcome {
 }
 
 /// Length and checksum of a committed result, enough to recognise it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ResultMeta {
     /// Payload length, in bytes.
     pub len: u64,

@@ -3,23 +3,29 @@
 //! version of the file: `dcsched/tests/formats/stored_bytes.rs` has the golden bytes.
 
 use crate::cluster::RunId;
+use crate::cluster::control::RebootOptions;
 use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
+use crate::cluster::definitions::{DefinitionChange, SiteDefinitions};
 use crate::cluster::query::accounting::{AccountingEntry, AccountingRow};
 use crate::cluster::query::history::JobHistoryRecords;
 use crate::cluster::script_run::{DONE_STEP_DETAILS_BYTES_MAX, DoneStep};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
-    JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
-    PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, ShapeRequest, StepRequest,
-    WaitFlagsLayout, Waits,
+    JobAnnotations, JobState, LabelLayout, MailEventsLayout, MemoryRequest, NodeRequest, OwnAllocationLayout,
+    PolicyChange, PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, ShapeRequest,
+    StepRequest, WaitFlagsLayout, Waits,
 };
 use crate::codec::{
     BoundedList, BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, FlaggedOption,
     LengthPrefixed, ZeroIsNone,
 };
-use crate::job::JobOptions;
-use crate::usage::UsageTotals;
-use crate::{Adjustment, JobEndState, RebalanceReason, layout, layouts};
+use crate::job::{Array, JobOptions};
+use crate::usage::{UsageSeries, UsageTotals};
+use crate::wire::fields::sent_as_stored;
+use crate::{
+    Adjustment, CpuSet, GresCounts, GresDevice, JobEndState, LaunchStage, ProcessLimits, RebalanceReason,
+    layout, layouts,
+};
 use std::sync::Arc;
 
 /// The on-disk encoding of values, which never changes once released.
@@ -82,6 +88,18 @@ layouts! { StoredFormat;
     }
     enum CronOverlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
 }
+
+sent_as_stored!(
+    ResourceRequest,
+    SchedulingInfo,
+    PolicyRequest,
+    Change,
+    CronTable,
+    MemoryRequest,
+    RebootOptions
+);
+sent_as_stored!(DefinitionChange, SiteDefinitions, ProcessLimits, UsageSeries, JobState, LaunchStage);
+sent_as_stored!(Array, CpuSet, GresCounts, GresDevice);
 
 /// The last field of a [`PolicyChange`]. An earlier release may have stored a number of lanes after it.
 struct BeforeUnusedCount;

@@ -1,10 +1,11 @@
 //! A subtask: the unit of work, its cost in effective cells, its block of the domain or its arguments.
 
 use crate::SubtaskArgs;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A rectangle of a grid: columns `x0 ≤ x < x1`, rows `y0 ≤ y < y1`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct GridBlock {
     pub x0: u32,
     pub y0: u32,

@@ -1,6 +1,6 @@
 //! The messages between dcrun and the starter over their socket, and their frames.
 //!
-//! A frame is a length (u32, of what follows), a kind (u8) and a body, little-endian. The first message each way
+//! A frame is a length (u32, of what follows), a kind (u8) and a body, as `encoding.rs` describes it. The first message each way
 //! carries [`crate::PROTOCOL`]. A second socket carries only [`OutputFrame`]s, so that a slow reader of output
 //! never delays a decision. Important reports are numbered ([`FromStarter::Numbered`]) and kept until they are
 //! acknowledged.
@@ -8,10 +8,11 @@
 //! A serving starter (`dc-starter serve`) outlives its clients. Each connection starts with a
 //! [`StarterConnectionKind`]. Output offsets count the bytes of all [`OutputFrame`]s since the starter started.
 
+pub(crate) mod encoding;
 mod fence;
+pub(crate) mod fields;
 mod frames;
 mod from_starter;
-mod layouts;
 mod output;
 mod placement;
 mod resources;
@@ -23,7 +24,6 @@ mod to_starter;
 pub use fence::{MpiFence, MpiFenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, write_frame};
 pub use from_starter::{AttemptUsage, FileFootprint, FromStarter, RankWork};
-pub(crate) use layouts::WireFormat;
 pub use output::{LINE_BYTES_MAX, OutputFrame};
 pub use placement::StarterPlacement;
 pub use resources::{EnforcedLimits, HostGpu, HostGpuDetails, LaunchResources, ScriptMemory, StarterHost};

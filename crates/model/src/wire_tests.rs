@@ -225,21 +225,6 @@ fn decode_single_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
 }
 
 #[test]
-fn persistent_worker_flag_follows_old_fields() {
-    let (subtask, attempt) = (SubtaskId(1), Attempt(2));
-    let (asks, dismiss) = (
-        FromStarter::Vacated { subtask, attempt, is_persistent: true },
-        ToStarter::Dismiss { subtask, attempt },
-    );
-    let (mut up, mut down) = (Vec::new(), Vec::new());
-    asks.encode(&mut up);
-    dismiss.encode(&mut down);
-    assert_eq!(decode_single_frame(&up), (0x49, vec![1, 0, 0, 0, 2, 0, 0, 0, 1]));
-    assert_eq!(decode_single_frame(&down), (0x2d, vec![1, 0, 0, 0, 2, 0, 0, 0]));
-    assert_eq!(FromStarter::decode(0x49, &decode_single_frame(&up).1), Ok(asks));
-}
-
-#[test]
 fn starter_messages_round_trip() {
     for message in sample_to_starter_messages() {
         let mut bytes = Vec::new();
@@ -254,32 +239,8 @@ fn starter_messages_round_trip() {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         let (kind, body) = decode_single_frame(&bytes);
-        assert_eq!(FromStarter::decode(kind, &body), Ok(message.clone()));
-        // A later version writes the fields of this one first.
-        let newer = [&body[..], &[0; 96], b"a field of a later version"].concat();
-        assert_eq!(FromStarter::decode(kind, &newer), Ok(message));
+        assert_eq!(FromStarter::decode(kind, &body), Ok(message));
     }
-}
-
-#[test]
-fn time_outside_mpi_is_appended_to_the_usage_of_version_5() {
-    let usage = AttemptUsage {
-        cpu_us: 1,
-        peak_bytes: 2,
-        checkpointed_ns: 3,
-        worked_ns: 4,
-        ..AttemptUsage::default()
-    };
-    let mut w = crate::codec::ByteWriter::new();
-    usage.encode(&mut w);
-    assert_eq!(w.bytes, [1u64, 2, 3, 0, 0, 4].map(u64::to_le_bytes).concat());
-    let read = |bytes| AttemptUsage::decode(&mut crate::codec::ByteReader::new(bytes));
-    assert_eq!(
-        (read(&w.bytes), read(&w.bytes[..24])),
-        (Ok(usage), Ok(AttemptUsage { worked_ns: 0, ..usage }))
-    );
-    let without_files = AttemptUsage { footprint: FileFootprint::NoFiles, ..usage };
-    assert_eq!(read(&[&w.bytes[..], &[1]].concat()), Ok(without_files));
 }
 
 #[test]
@@ -317,7 +278,17 @@ fn nested_numbered_report_is_rejected() {
         FromStarter::Numbered { seq: 1, report: Box::new(FromStarter::CgroupCreated { dir: Vec::new() }) };
     FromStarter::Numbered { seq: 2, report: Box::new(inner) }.encode(&mut bytes);
     let (kind, body) = decode_single_frame(&bytes);
-    assert_eq!(FromStarter::decode(kind, &body), Err(DecodeError::Unknown("report")));
+    assert_eq!(FromStarter::decode(kind, &body), Err(DecodeError::Invalid("field")));
+    // Each level has the variant, the count of fields, the length of their block, and the number.
+    let mut body = body;
+    for _ in 0..5000 {
+        let length = body.len() + 1;
+        body.splice(
+            ..0,
+            [body[0], 2, length as u8 | 0x80, (length >> 7) as u8 | 0x80, (length >> 14) as u8, 1],
+        );
+    }
+    assert_eq!(FromStarter::decode(kind, &body), Err(DecodeError::Invalid("field")));
 }
 
 #[test]

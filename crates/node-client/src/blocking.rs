@@ -4,6 +4,7 @@
 
 use crate::{KEEP_ALIVE_INTERVAL_NS, clock};
 use dc_model::cluster::data::{DataReply, DataRequest};
+use dc_model::cluster::peer::{FromPeer, KEEP_ALIVE_KINDS, TO_PEER_KIND, ToPeer};
 use dc_model::codec::DecodeError;
 use dc_net::{FrameSendError, LinkConn, LinkError, LinkEvent};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -13,9 +14,14 @@ use thiserror::Error;
 
 /// Limit of frames received while sending: no correct peer sends that many without waiting for an answer.
 const READ_AHEAD_FRAMES_MAX: usize = 64;
-/// The frame kinds of keepalives from the dialling and from the accepting side; the same as on connections for a job's
-/// streams.
-pub(crate) const KEEP_ALIVE_KINDS: [u8; 2] = [0x8f, 0x9f];
+
+/// The kind and body of a keepalive, which is the same as on connections for a job's streams.
+pub(crate) fn keep_alive_frame(is_dialler: bool) -> (u8, Vec<u8>) {
+    match is_dialler {
+        true => (FromPeer::KeepAlive.kind(), FromPeer::KeepAlive.body()),
+        false => (ToPeer::KeepAlive.kind(), ToPeer::KeepAlive.body()),
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum BlockingConnError {
@@ -74,7 +80,7 @@ pub type AwaitedFd<'a> = Option<(BorrowedFd<'a>, PollFlags)>;
 pub struct BlockingConn<'a> {
     conn: &'a mut LinkConn,
     /// The keepalive kind of this side.
-    keep_alive_kind: u8,
+    is_dialler: bool,
     received_ahead: VecDeque<(u8, Vec<u8>)>,
     last_sent_ns: u64,
     is_up: bool,
@@ -83,21 +89,21 @@ pub struct BlockingConn<'a> {
 impl<'a> BlockingConn<'a> {
     /// Wraps a connection that this side has dialled; waits for the handshake.
     pub fn dialled(conn: &'a mut LinkConn, within_ns: u64) -> Result<Self, BlockingConnError> {
-        Self::await_handshake(conn, KEEP_ALIVE_KINDS[0], within_ns)
+        Self::await_handshake(conn, true, within_ns)
     }
 
     /// Wraps a connection that this side has just accepted; waits for the handshake.
     pub fn accepting(conn: &'a mut LinkConn, within_ns: u64) -> Result<Self, BlockingConnError> {
-        Self::await_handshake(conn, KEEP_ALIVE_KINDS[1], within_ns)
+        Self::await_handshake(conn, false, within_ns)
     }
 
     fn await_handshake(
         conn: &'a mut LinkConn,
-        keep_alive_kind: u8,
+        is_dialler: bool,
         within_ns: u64,
     ) -> Result<Self, BlockingConnError> {
         let mut line =
-            Self { conn, keep_alive_kind, received_ahead: VecDeque::new(), last_sent_ns: 0, is_up: false };
+            Self { conn, is_dialler, received_ahead: VecDeque::new(), last_sent_ns: 0, is_up: false };
         let end = clock::boottime_ns().saturating_add(within_ns);
         while !line.is_up {
             line.take_events()?;
@@ -116,19 +122,13 @@ impl<'a> BlockingConn<'a> {
     /// Wraps an accepted connection whose handshake is complete; `first` is the first frame received.
     pub fn accepted(conn: &'a mut LinkConn, first: (u8, Vec<u8>)) -> Self {
         let last_sent_ns = clock::boottime_ns();
-        Self {
-            conn,
-            keep_alive_kind: KEEP_ALIVE_KINDS[1],
-            received_ahead: VecDeque::from([first]),
-            last_sent_ns,
-            is_up: true,
-        }
+        Self { conn, is_dialler: false, received_ahead: VecDeque::from([first]), last_sent_ns, is_up: true }
     }
 
     /// Wraps a connection again that [`BlockingConn::dialled`] has wrapped before.
     pub fn resumed(conn: &'a mut LinkConn) -> Self {
         let (received_ahead, last_sent_ns) = (VecDeque::new(), clock::boottime_ns());
-        Self { conn, keep_alive_kind: KEEP_ALIVE_KINDS[0], received_ahead, last_sent_ns, is_up: true }
+        Self { conn, is_dialler: true, received_ahead, last_sent_ns, is_up: true }
     }
 
     /// Sends a message; waits until there is room for it.
@@ -213,7 +213,8 @@ impl<'a> BlockingConn<'a> {
     /// Sends a keepalive if one is due: for callers busy with something else.
     pub fn send_keep_alive_if_due(&mut self, now: u64) -> Result<(), BlockingConnError> {
         if now.saturating_sub(self.last_sent_ns) >= KEEP_ALIVE_INTERVAL_NS {
-            self.send_raw(self.keep_alive_kind, &[])?;
+            let (kind, body) = keep_alive_frame(self.is_dialler);
+            self.send_raw(kind, &body)?;
         }
         Ok(())
     }
@@ -248,11 +249,10 @@ impl<'a> BlockingConn<'a> {
                 self.last_sent_ns = clock::boottime_ns();
             }
             Some(LinkEvent::Frame { kind, .. }) if KEEP_ALIVE_KINDS.contains(&kind) => {}
-            // The refusal message of streams.
-            Some(LinkEvent::Frame { kind: 0x94, body }) => {
-                return Err(BlockingConnError::Ended(
-                    String::from_utf8_lossy(body).escape_debug().to_string(),
-                ));
+            Some(LinkEvent::Frame { kind: TO_PEER_KIND, body })
+                if let Ok(ToPeer::Refused { text }) = ToPeer::decode(TO_PEER_KIND, body) =>
+            {
+                return Err(BlockingConnError::Ended(text.escape_debug().to_string()));
             }
             Some(LinkEvent::Frame { kind, body }) => self.received_ahead.push_back((kind, body.to_vec())),
             Some(LinkEvent::Ended { text }) => return Err(BlockingConnError::Ended(text)),

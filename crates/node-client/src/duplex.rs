@@ -2,8 +2,9 @@
 //! and sends no more than a window ahead: so no queue on the way is ever congested, and dcd, which forwards both
 //! directions in one thread, never blocks.
 
-use crate::blocking::{BlockingConnError, KEEP_ALIVE_KINDS, TransferMessage};
+use crate::blocking::{BlockingConnError, TransferMessage, keep_alive_frame};
 use crate::{KEEP_ALIVE_INTERVAL_NS, clock};
+use dc_model::cluster::peer::KEEP_ALIVE_KINDS;
 use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_net::{LinkConn, LinkEvent};
@@ -109,7 +110,7 @@ impl DuplexByteStream {
             )?;
         }
         if now.saturating_sub(self.last_sent_ns) >= KEEP_ALIVE_INTERVAL_NS && !self.conn.want_write() {
-            self.send_frame((KEEP_ALIVE_KINDS[usize::from(!self.is_dialler)], Vec::new()), now)?;
+            self.send_frame(keep_alive_frame(self.is_dialler), now)?;
         }
         if self.has_idle_timeout {
             self.conn.on_tick(now)?;

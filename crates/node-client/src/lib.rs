@@ -38,10 +38,8 @@ pub fn peer_port_settings(
     from: FrameSenderSet,
     kinds: &[MessageKindSpec],
 ) -> Result<LinkSettings, FrameRuleError> {
-    let rules: Vec<FrameRule> = kinds
-        .iter()
-        .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
-        .collect();
+    let rules: Vec<FrameRule> =
+        kinds.iter().map(|(kind, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes }).collect();
     let mut peer_port_settings = LinkSettings::new(Arc::new(FrameRules::new(&rules)?));
     peer_port_settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
     peer_port_settings.idle_timeout_ns = IDLE_TIMEOUT_NS;

@@ -119,7 +119,7 @@ impl RelayDialer {
         let from = FrameSenderSet::new(&[FrameSender::Scheduler]);
         let rules: Vec<FrameRule> = RELAY_REPLY_KINDS
             .iter()
-            .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
+            .map(|(kind, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
         let settings = LinkSettings::new(Arc::new(FrameRules::new(&rules)?));
         // Any key is accepted: a relay can neither read the traffic nor change it unnoticed, as the node has

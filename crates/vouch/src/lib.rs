@@ -32,8 +32,6 @@ const CONNECTIONS_PER_USER_MAX: usize = 4;
 /// How long a client may take to send its enrolment request and read the reply, not counting the scheduler's time, in
 /// ns.
 const CLIENT_TIMEOUT_NS: u64 = 5_000_000_000;
-/// Size limit of an enrolment request's body, in bytes; a request is 200 bytes long.
-const ENROL_REQUEST_BYTES_MAX: usize = 256;
 const HANDLER_STACK_BYTES: usize = 512 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +59,7 @@ impl EnrolmentProxy {
         let rules = [FrameRule {
             kind: ENROL_KIND,
             from: FrameSenderSet::new(&[FrameSender::Local]),
-            body_bytes_max: ENROL_REQUEST_BYTES_MAX,
+            body_bytes_max: dc_model::cluster::SHORT_BODY_BYTES_MAX,
         }];
         let rules = FrameRules::new(&rules)?;
         let settings = LinkSettings::new(Arc::new(rules));

@@ -69,7 +69,7 @@ impl OneShotSchedulerClient {
         let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
         let rules: Vec<FrameRule> = TO_CLIENT_KINDS
             .iter()
-            .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
+            .map(|(kind, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
         let settings = LinkSettings::new(std::sync::Arc::new(FrameRules::new(&rules)?));
         let keys = || {

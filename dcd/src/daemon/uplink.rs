@@ -150,7 +150,7 @@ impl SchedulerUplink {
         let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
         let rules: Vec<FrameRule> = TO_NODE_KINDS
             .iter()
-            .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
+            .map(|(kind, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
         let mut uplink = Self {
             places: settings.schedulers.clone(),

@@ -63,11 +63,11 @@ fn invalid_scheduler_messages_are_rejected_without_effect() {
         node.wait_for_log(why);
         assert!(!node.job_dir(job.uuid).exists());
     };
-    // An unknown kind, a kind that only nodes send, a body that is too long, a truncated body.
+    // An unknown kind, a kind that only nodes send, an unknown message, a truncated body.
     refused(&mut sched, 0x2f, &[], "unknown kind 0x2f");
-    refused(&mut sched, 0x13, &[0; 32], "unknown kind 0x13");
-    refused(&mut sched, 0x21, &[0; 65], "the limit is 64");
-    refused(&mut sched, 0x22, &open.body()[..9], "ends too early");
+    refused(&mut sched, 0x10, &[0; 32], "unknown kind 0x10");
+    refused(&mut sched, open.kind(), &[0x7f], "has an invalid field");
+    refused(&mut sched, open.kind(), &open.body()[..9], "ends too early");
     // A message that only the node may send to its starter.
     let (mut session, ..) = sched.accept_and_settle(1);
     session.order(job.uuid, &[shell(0, 1, "exit 0"), ToStarter::Lease { until_boottime_ns: u64::MAX }]);

@@ -349,8 +349,9 @@ fn starter_of_another_release_is_killed() {
     let job = unique_job_uuid();
     let dir = node.job_dir(job);
     std::fs::create_dir_all(&dir).unwrap();
+    // This is how 1.0.0 refuses.
     let mut refused = Vec::new();
-    FromStarter::Refused { text: "the first message has an unknown version".to_owned() }.encode(&mut refused);
+    dc_model::wire::write_frame(&mut refused, 0x63, |w| w.bytes(b"the first message has an unknown version"));
     let refused: String = refused.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut starter = Command::new("python3")
         .args(["-c", OTHER_RELEASE_STARTER, &refused])
@@ -362,7 +363,7 @@ fn starter_of_another_release_is_killed() {
     let mut line = String::new();
     BufReader::new(starter.stdout.take().unwrap()).read_line(&mut line).unwrap();
     node.restart();
-    node.wait_for_log("unknown version: killing the starter and its ranks");
+    node.wait_for_log("it has another protocol: killing the starter and its ranks");
     assert_eq!(starter.wait().unwrap().signal(), Some(9));
     let (_, _, reported) = sched.accept_and_settle(1);
     assert!(reported_attempts(&reported, job).is_none_or(|(_, held)| held.is_empty()));

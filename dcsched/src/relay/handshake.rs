@@ -30,7 +30,7 @@ pub(super) fn session_settings() -> Result<LinkSettings, FrameRuleError> {
     let from = FrameSenderSet::new(&[FrameSender::Client, FrameSender::Submit, FrameSender::Node]);
     let rules: Vec<FrameRule> = RELAY_REQUEST_KINDS
         .iter()
-        .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
+        .map(|(kind, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
         .collect();
     let mut session_settings = LinkSettings::new(Arc::new(FrameRules::new(&rules)?));
     session_settings.handshake_timeout_ns = HANDSHAKE_TIMEOUT_NS;

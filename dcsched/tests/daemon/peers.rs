@@ -2,7 +2,9 @@
 
 use crate::harness::*;
 use dc_model::PROTOCOL;
+use dc_model::cluster::SHORT_BODY_BYTES_MAX;
 use dc_model::cluster::client::JobRef;
+use dc_model::cluster::client::LIST_NODES_KIND;
 use dc_model::cluster::{FromClient, FromNode, ToClient};
 use dc_net::{
     JoinToken, KeyAdmission, KeyFingerprint, KeyPair, LinkConn, LinkEvent, LinkSession, PeerName, PeerRole,
@@ -257,10 +259,14 @@ fn malformed_message_closes_only_its_connection() {
     let talk = || BlockingTestConnection::connect(&daemon.socket()).unwrap();
     // Unknown kinds, and truncated or too long bodies.
     assert!(ended(talk(), 0x3f, b"").len() > 3);
-    assert!(ended(talk(), 0x45, b"1").contains("cannot be read"));
-    ended(talk(), 0x13, &[0; 65]);
+    assert!(ended(talk(), LIST_NODES_KIND, b"1").contains("cannot be read"));
+    ended(talk(), LIST_NODES_KIND, &[0; SHORT_BODY_BYTES_MAX + 1]);
     assert!(ended(talk(), 0x40, &[7; 3000]).contains("cannot be read"));
-    assert!(ended(talk(), 0x12, b"").contains("must register before it sends other messages"));
+    let inventory = FromNode::InventoryComplete;
+    assert!(
+        ended(talk(), inventory.kind(), &inventory.body())
+            .contains("must register before it sends other messages")
+    );
     // A node cannot send a command's messages.
     let node = daemon.node("a", 1);
     let list = FromClient::ListNodes { request: 1 };

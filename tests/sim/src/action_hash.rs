@@ -1,10 +1,10 @@
 //! A hash of all that the scheduler's core has decided in one simulation.
 //!
-//! Only stored bytes, wire bytes and numbers go into it, never `Debug` text or [`std::hash::Hash`], so that it survives
-//! renamed types and another compiler.
+//! Only stored bytes and numbers go into it, never `Debug` text or [`std::hash::Hash`], so that it survives
+//! renamed types, another protocol and another compiler.
 
 use dc_job::core_pool::RankPlacement;
-use dc_model::cluster::ToNode;
+use dc_model::cluster::occupancy::OccupancyOrder;
 use dc_model::codec::{ByteLayout, ByteWriter};
 use dc_model::stored::StoredFormat;
 use dc_model::wire::FromStarter;
@@ -48,7 +48,7 @@ where
 fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
     match action {
         ClusterAction::DeferredEnd { usage, outcome, ran_ns } => {
-            // The usage and the outcome have a public encoding only as parts of a report.
+            // The usage and the outcome are stored only as parts of a report.
             let report = FromStarter::Ended {
                 subtask: SubtaskId(0),
                 attempt: Attempt(0),
@@ -62,7 +62,7 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
                 usage: *usage,
             };
             writer.u8(1);
-            report.encode(&mut writer.bytes);
+            dc_starter::client::saved_ends::encode(&report, &mut writer.bytes);
         }
         ClusterAction::Append { seq, job_seq, record } => {
             put!(writer, &2u8, seq, job_seq, &records::encode(record));
@@ -78,7 +78,13 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
         ClusterAction::Disconnect { node } => put!(writer, &10u8, node),
         ClusterAction::RenewLease { node, number } => put!(writer, &11u8, node, number),
         ClusterAction::Occupancy { node, order } => {
-            put!(writer, &12u8, node, &ToNode::Occupancy(order.clone()).body());
+            let mut body = ByteWriter::new();
+            match order {
+                OccupancyOrder::Begin(record) => put!(&mut body, &1u8, record),
+                OccupancyOrder::End { number, status } => put!(&mut body, &2u8, number, status),
+                OccupancyOrder::Forget { number } => put!(&mut body, &3u8, number),
+            }
+            put!(writer, &12u8, node, &body.bytes);
         }
         ClusterAction::OpenStarter { node, job } => put!(writer, &13u8, node, job),
         ClusterAction::Launch { node, job, subtask, attempt, rank, placement, before, after } => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 #[must_use]
 pub fn settings(from: &[FrameSender], tables: &[&[MessageKindSpec]]) -> LinkSettings {
     let from = FrameSenderSet::new(from);
-    let rule = |(kind, _, bytes): MessageKindSpec| FrameRule { kind, from, body_bytes_max: bytes };
+    let rule = |(kind, bytes): MessageKindSpec| FrameRule { kind, from, body_bytes_max: bytes };
     let rules: Vec<FrameRule> = tables.concat().into_iter().map(rule).collect();
     LinkSettings {
         outbox_bytes_max: 32 << 20,

@@ -114,8 +114,7 @@ impl NodeConnector for FakeNodeConnector {
             JobStreamClient::dial(&dc_node_client::client::NodeDialTarget::Local(path), job, have).unwrap();
         let (socket, who) = listener.accept().unwrap().unwrap();
         let from = FrameSenderSet::new(&[FrameSender::Local]);
-        let rule =
-            |(kind, _, bytes): &(u8, &str, usize)| FrameRule { kind: *kind, from, body_bytes_max: *bytes };
+        let rule = |(kind, bytes): &(u8, usize)| FrameRule { kind: *kind, from, body_bytes_max: *bytes };
         let rules: Vec<FrameRule> = FROM_PEER_KINDS.iter().map(rule).collect();
         let settings = LinkSettings::new(Arc::new(FrameRules::new(&rules).unwrap()));
         let conn = LinkConn::new(StreamSocket::Unix(socket), LinkSession::local(who, settings, 0));

@@ -101,7 +101,7 @@ fn build_leader_search<'a>(
     let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
     let rules: Vec<FrameRule> = TO_CLIENT_KINDS
         .iter()
-        .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
+        .map(|(kind, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
         .collect();
     let rules = FrameRules::new(&rules).map_err(|bad| ClusterError::System {
         what: "set the table of messages up",

@@ -1,7 +1,9 @@
 //! Outcomes of a request to cancel jobs.
 
+use serde::{Deserialize, Serialize};
+
 /// The outcome of a request to cancel a job.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CancelOutcome {
     Stopping,
     /// The job had already ended, with this status.

@@ -2,9 +2,10 @@
 
 use crate::codec::ByteFormat;
 use crate::layouts;
+use serde::{Deserialize, Serialize};
 
 /// A queue's prices, in thousandths of a core.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChargeWeights {
     pub per_core: u64,
     pub per_gib: u64,
@@ -58,7 +59,7 @@ impl ChargeWeights {
 }
 
 /// The unit of the calendar with which an account's budgets begin anew.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum BudgetPeriod {
     Day,
     Week,
@@ -83,7 +84,7 @@ impl BudgetPeriod {
 }
 
 /// Usage in the units of budgets.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BudgetUsage {
     pub charge_ms: u64,
     pub gpu_ms: u64,

@@ -5,104 +5,46 @@
 //! numbered within the job. After a lost connection the subscriber resumes after the last record it has (`after`).
 
 use super::cron::{self, NextCronRun};
-use super::definitions::{DefinitionChange, SiteDefinitions};
+use super::definitions::{CHANGES_PER_REQUEST_MAX, DefinitionChange, SiteDefinitions};
 use super::query::accounting::{AccountingEntry, AccountingQuery, AccountingTotals};
 use super::query::history::{JobHistory, JobUsage, NodeUsage};
 use super::query::queues::{QueueRow, SchedulerQuery, ShareRow};
 use super::script_run::{DoneStep, ScriptRunState};
 use super::{
-    CancelOutcome, Change, EnrolRequest, JobRow, MessageKindSpec, NodeRow, RankProgress, ResourceRequest,
-    SUBMIT_BYTES_MAX, SubtaskRow,
+    CancelOutcome, Change, EnrolRequest, JobRow, LabelLayout, MessageKindSpec, NodeRow, PROGRESS_RANKS_MAX,
+    RankProgress, ResourceRequest, SUBMIT_BYTES_MAX, SubtaskRow,
 };
 use crate::cluster::RunId;
-use crate::codec::DecodeError;
+use crate::codec::{BoundedList, DecodeError, FixedArray};
 use crate::job::Array;
+use crate::wire::fields::{AtMost, ByLayout, ListedJobs, NodeNames, Numbers, Reason, Text, Texts, checked};
 use crate::{JobUuid, SubtaskId};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The message kinds that a client may send to dcsched.
 pub const FROM_CLIENT_KINDS: &[MessageKindSpec] = &[
-    (0x40, "submit", SUBMIT_BYTES_MAX + (512 << 10)),
-    (0x41, "attach", 64),
-    (0x42, "stop", 64),
-    (0x43, "signal", 64),
-    (0x44, "merged", 64),
-    (LIST_NODES_KIND, "list nodes", 16),
-    (0x46, "list jobs", 1 << 20),
-    (0x47, "list subtasks", 64),
-    (0x48, "drain", 5 << 20),
-    (0x49, "explain", 8 << 10),
-    (0x4a, "reload", 16),
-    (0x4b, "window", 64),
-    (0x4c, "results lost", 8 << 20),
-    (0x4d, "forget", 5 << 20),
-    (0x4e, "cancel", 8 << 20),
-    (0x4f, "list held nodes", 16),
-    (ENROL_KIND, "enrol", 256),
-    (0x51, "change", 8 << 20),
-    (0x52, "operate", 8 << 20),
-    (0x53, "script run", 64),
-    (0x54, "step done", 4 << 10),
-    (0x55, "watch", 64),
-    (0x56, "fail-over", 256),
-    (0x57, "inquire", 8 << 20),
-    (0x58, "books", 1 << 20),
-    (0x59, "cron", cron::CRON_TABLE_BYTES_MAX + 16),
-    (0x5a, "define", 8 << 20),
-    (0x5b, "cancel tasks", 8 << 20),
-    (0x5c, "forget jobs", 1 << 20),
-    (0x5d, "horizon", 64),
-    (0x5e, "in job", 64),
-    (0x5f, "results refused", 8 << 20),
+    (SUBMIT_KIND, SUBMIT_BYTES_MAX + (512 << 10)),
+    (ENROL_KIND, super::SHORT_BODY_BYTES_MAX),
+    (LIST_NODES_KIND, super::SHORT_BODY_BYTES_MAX),
+    (NODE_COMMAND_KIND, super::BODY_BYTES_MAX),
+    (CLIENT_KIND, super::BODY_BYTES_MAX),
 ];
 
+const SUBMIT_KIND: u8 = 0x40;
 /// The message kind of [`FromClient::Enrol`]: the only kind that both submit hosts and nodes may send too.
-pub const ENROL_KIND: u8 = 0x50;
+pub const ENROL_KIND: u8 = 0x41;
 /// The kind of [`FromClient::ListNodes`], which a submit host may send too.
-pub const LIST_NODES_KIND: u8 = 0x45;
+pub const LIST_NODES_KIND: u8 = 0x42;
+const NODE_COMMAND_KIND: u8 = 0x43;
+const CLIENT_KIND: u8 = 0x44;
+const TO_CLIENT_KIND: u8 = 0x60;
 
 /// The kinds that a command may send with a node's key, as in a hook: listings, a drain, and the changes of jobs, which
 /// are refused with a reason.
-pub const NODE_COMMAND_KINDS: [u8; 13] =
-    [0x42, 0x43, LIST_NODES_KIND, 0x46, 0x47, 0x48, 0x49, 0x4e, 0x51, 0x57, 0x58, 0x5b, 0x5e];
+pub const NODE_COMMAND_KINDS: [u8; 2] = [LIST_NODES_KIND, NODE_COMMAND_KIND];
 
 /// The message kinds that dcsched may send to a client.
-pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
-    (0x60, "accepted", 64),
-    (0x61, "refused", 8 << 10),
-    (0x62, "records", 8 << 20),
-    (0x63, "report", 8 << 20),
-    (0x64, "merge", 64),
-    (0x65, "ended", 64),
-    (0x66, "nodes", 8 << 20),
-    (0x67, "jobs", 8 << 20),
-    (0x68, "subtasks", 8 << 20),
-    (0x69, "text", 1 << 20),
-    (0x6a, "attached", 15 << 20),
-    (0x6b, "progress", 512 << 10),
-    (0x6c, "cancelled", 15 << 20),
-    (0x6d, "state of a script", 1 << 20),
-    (0x6e, "labels", 1 << 20),
-    (0x6f, "standing", 15 << 20),
-    (0x70, "enrolled", 64),
-    (0x71, "job usage", 15 << 20),
-    (0x72, "node usage", 15 << 20),
-    (0x73, "site", 15 << 20),
-    (0x74, "alarms", 15 << 20),
-    (0x75, "members", 1 << 20),
-    (0x76, "cores", 15 << 20),
-    (0x77, "history", 15 << 20),
-    (0x78, "entries", 15 << 20),
-    (0x79, "sums", 15 << 20),
-    (0x7a, "next runs", 8 << 20),
-    (0x7b, "priorities", 1 << 20),
-    (0x7c, "starts", 15 << 20),
-    (0x7d, "details", 15 << 20),
-    (0x7e, "setup", 1 << 20),
-    (0x7f, "task", 64),
-    (0xe8, "definitions", 15 << 20),
-    (0xe9, "statistics", 1 << 10),
-    (0xea, "job requests", 4 << 20),
-];
+pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[(TO_CLIENT_KIND, super::SCHEDULER_BODY_BYTES_MAX)];
 
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
 pub const WARNING_REQUEST_ID: u64 = 0;
@@ -111,20 +53,21 @@ pub const WARNING_REQUEST_ID: u64 = 0;
 pub const DRAIN_REASON_BYTES_MAX: usize = 1000;
 
 /// A job, by its number or its uuid.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum JobRef {
     Id(u64),
     Uuid(JobUuid),
 }
 
 /// A job's record, encoded: the spool's number for its kind, and its payload (docs/formats/spool-format.md).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EncodedRecord {
     pub kind: u16,
+    #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FromClient {
     /// Submits a job. Idempotent: the same key means the same job, so a command that missed the reply can repeat the
     /// request.
@@ -134,6 +77,7 @@ pub enum FromClient {
         key: [u8; 16],
         resource_request: Box<ResourceRequest>,
         /// The job record in spool's format; it contains the job's uuid.
+        #[serde(with = "serde_bytes")]
         record: Vec<u8>,
     },
     /// Subscribes to a job's records, starting behind record `after`.
@@ -161,8 +105,10 @@ pub enum FromClient {
     /// Cancels jobs in one step, so that no waiting job starts because another ends.
     Cancel {
         request: u64,
+        #[serde(deserialize_with = "Numbers::deserialize")]
         jobs: Vec<u64>,
         /// Only jobs in one of these states, named as in lists; empty: any state.
+        #[serde(with = "Texts::<32>")]
         states: Vec<String>,
     },
     /// Cancels tasks of an array.
@@ -196,7 +142,9 @@ pub enum FromClient {
     /// Changes pending jobs atomically: all or none.
     Change {
         request: u64,
+        #[serde(deserialize_with = "Numbers::deserialize")]
         jobs: Vec<u64>,
+        #[serde(deserialize_with = "users_change")]
         change: Box<Change>,
     },
     /// Sends a signal to all ranks of a job, or to one subtask's. This is not a stop by dc: the ranks' exits are judged
@@ -222,11 +170,13 @@ pub enum FromClient {
     /// Results that the merge needs are on nodes that are lost: these subtasks are to be computed again.
     ResultsLost {
         job: JobUuid,
+        #[serde(deserialize_with = "AtMost::<{ 1 << 21 }>::deserialize")]
         subtasks: Vec<SubtaskId>,
     },
     /// The merge failed and rejected these results: a resume must compute them again.
     ResultsRefused {
         job: JobUuid,
+        #[serde(deserialize_with = "AtMost::<{ 1 << 21 }>::deserialize")]
         subtasks: Vec<SubtaskId>,
     },
     ListNodes {
@@ -245,6 +195,7 @@ pub enum FromClient {
     ListJobs {
         request: u64,
         /// The jobs' numbers; empty: all jobs.
+        #[serde(deserialize_with = "ListedJobs::deserialize")]
         ids: Vec<u64>,
         /// Whether to include jobs that have ended.
         ended: bool,
@@ -260,8 +211,10 @@ pub enum FromClient {
     /// Drains these nodes, so that nothing new starts there, or returns them to service.
     Drain {
         request: u64,
+        #[serde(with = "NodeNames")]
         nodes: Vec<String>,
         drain: bool,
+        #[serde(with = "Text::<1024>")]
         reason: String,
         /// Whether the jobs there that can save continue on other nodes.
         moves_jobs: bool,
@@ -275,22 +228,26 @@ pub enum FromClient {
     Define {
         request: u64,
         version: u64,
+        #[serde(deserialize_with = "AtMost::<CHANGES_PER_REQUEST_MAX>::deserialize")]
         changes: Vec<DefinitionChange>,
     },
     /// Removes nodes that are gone for good from the scheduler's records.
     ForgetNodes {
         request: u64,
+        #[serde(with = "NodeNames")]
         nodes: Vec<String>,
     },
     /// Forgets jobs that have ended, and removes their files from the nodes.
     ForgetJobs {
         request: u64,
+        #[serde(deserialize_with = "ListedJobs::deserialize")]
         jobs: Vec<u64>,
     },
     /// Asks why a job waits, or why a node has its state.
     Explain {
         request: u64,
         /// A job's number or uuid, or a node's name.
+        #[serde(with = "Text::<1024>")]
         what: String,
     },
     Reload {
@@ -325,7 +282,7 @@ pub enum FromClient {
     Enrol(Box<EnrolRequest>),
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ToClient {
     /// The job is on disk.
     Accepted {
@@ -339,6 +296,7 @@ pub enum ToClient {
         /// The exit status for a client that made only this request.
         status: u8,
         /// One line: what failed, where, and what to do.
+        #[serde(with = "Reason")]
         text: String,
     },
     /// Reply to [`FromClient::Attach`]: the job's description and state. Later records follow.
@@ -347,11 +305,13 @@ pub enum ToClient {
         id: u64,
         resource_request: Box<ResourceRequest>,
         /// The job record; empty if the subscriber already has records.
+        #[serde(with = "serde_bytes")]
         record: Vec<u8>,
         /// The sequence number of the last record included in `state`; if `state` is empty, of the last one that the
         /// subscriber has.
         seq: u64,
         /// The job's durable state, as dc-job encodes it; empty if the missing records are sent one by one.
+        #[serde(with = "serde_bytes")]
         state: Vec<u8>,
     },
     /// A job's records, sent as they are made.
@@ -365,7 +325,12 @@ pub enum ToClient {
     },
     /// A starter's report that is not a decision: a whole frame of [`crate::wire::FromStarter`], with its
     /// length.
-    Report { job: JobUuid, node: u32, frame: Vec<u8> },
+    Report {
+        job: JobUuid,
+        node: u32,
+        #[serde(with = "serde_bytes")]
+        frame: Vec<u8>,
+    },
     /// All results are computed and on disk: merge them, then send [`FromClient::Merged`].
     Merge { job: JobUuid },
     /// The job has ended, and that is on disk.
@@ -414,7 +379,11 @@ pub enum ToClient {
     /// Reply to [`SchedulerQuery::Alarms`].
     Alarms { request: u64, alarms: Vec<super::query::alarms::AlarmRow> },
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
-    Labels { request: u64, jobs: Vec<[String; 2]> },
+    Labels {
+        request: u64,
+        #[serde(with = "ByLayout::<BoundedList<FixedArray<LabelLayout>>>")]
+        jobs: Vec<[String; 2]>,
+    },
     /// Reply to [`SchedulerQuery::JobRequests`], in the order asked; an unknown job has `None`.
     JobRequests { request: u64, jobs: Vec<Option<super::query::job_request::JobRequest>> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
@@ -444,9 +413,17 @@ pub enum ToClient {
     /// Reply to [`FromClient::ScriptRun`].
     ScriptRun { request: u64, state: ScriptRunState },
     /// Progress of the ranks that have reported something new.
-    Progress { job: JobUuid, ranks: Vec<RankProgress> },
+    Progress {
+        job: JobUuid,
+        #[serde(deserialize_with = "AtMost::<PROGRESS_RANKS_MAX>::deserialize")]
+        ranks: Vec<RankProgress>,
+    },
     /// The request was carried out; `text` is for the user.
-    Text { request: u64, text: String },
+    Text {
+        request: u64,
+        #[serde(with = "Text::<{ 1 << 20 }>")]
+        text: String,
+    },
     /// The user's key is enrolled. Contains what the user's peers file needs.
     Enrolled {
         request: u64,
@@ -456,15 +433,50 @@ pub enum ToClient {
     },
 }
 
+fn users_change<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Change>, D::Error> {
+    checked(deserializer, |change: &Change| change.memory.is_none()).map(Box::new)
+}
+
 impl FromClient {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        match self {
+            Self::Submit { .. } => SUBMIT_KIND,
+            Self::Enrol(_) => ENROL_KIND,
+            Self::ListNodes { .. } => LIST_NODES_KIND,
+            Self::ListJobs { .. }
+            | Self::ListSubtasks { .. }
+            | Self::Explain { .. }
+            | Self::Query { .. }
+            | Self::Accounting { .. }
+            | Self::InJob { .. }
+            | Self::Drain { .. }
+            | Self::Stop { .. }
+            | Self::Signal { .. }
+            | Self::Cancel { .. }
+            | Self::CancelTasks { .. }
+            | Self::Change { .. } => NODE_COMMAND_KIND,
+            _ => CLIENT_KIND,
+        }
+    }
+
     /// Encodes the message's body, and checks it against dcsched's limits: dcsched closes a connection that sends
     /// names, texts or lists above them.
     pub fn checked_body(&self) -> Result<Vec<u8>, DecodeError> {
         let (kind, body) = (self.kind(), self.body());
-        if FROM_CLIENT_KINDS.iter().any(|(of, _, bytes_max)| *of == kind && body.len() > *bytes_max) {
+        if FROM_CLIENT_KINDS.iter().any(|(of, bytes_max)| *of == kind && body.len() > *bytes_max) {
             return Err(DecodeError::Invalid("length"));
         }
         Self::decode(kind, &body)?;
         Ok(body)
     }
 }
+
+impl ToClient {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        TO_CLIENT_KIND
+    }
+}
+
+crate::wire::encoding::bodies!(FromClient, ToClient);

@@ -1,14 +1,15 @@
 //! What operators order for queues, nodes and running jobs, and the records of these orders and of power saving.
 
-use super::{Hold, LabelLayout, NODE_NAME_BYTES_MAX};
-use crate::codec::{BoundedList, BoundedText, ByteFormat};
+use super::{Hold, LabelLayout};
+use crate::codec::{BoundedText, ByteFormat};
 use crate::job::Array;
 use crate::stored::StoredFormat;
-use crate::wire::WireFormat;
+use crate::wire::fields::{Labels, NodeNames, Numbers, Text};
 use crate::{JobId, NodeId, SubtaskId, layouts};
+use serde::{Deserialize, Serialize};
 
 /// A queue's state, with the meaning that Slurm gives it for a partition.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub enum QueueState {
     #[default]
     Up,
@@ -86,37 +87,40 @@ impl RebootOptions {
 }
 
 /// An order of dcctl or scontrol. Where a list of queues or of nodes to reboot is empty, it stands for all.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum OperatorOrder {
     SetQueueState {
+        #[serde(with = "Labels")]
         queues: Vec<String>,
         state: QueueState,
     },
     SetNodesDown {
+        #[serde(with = "NodeNames")]
         nodes: Vec<String>,
+        #[serde(with = "Text::<1024>")]
         reason: String,
     },
     Reboot {
+        #[serde(with = "NodeNames")]
         nodes: Vec<String>,
         options: RebootOptions,
     },
     CancelReboot {
+        #[serde(with = "NodeNames")]
         nodes: Vec<String>,
     },
     Suspend {
+        #[serde(deserialize_with = "Numbers::deserialize")]
         jobs: Vec<u64>,
         is_suspended: bool,
     },
     SetPower {
+        #[serde(with = "NodeNames")]
         nodes: Vec<String>,
         is_on: bool,
     },
     /// Concerns those of an array's `tasks` that run.
-    SuspendTasks {
-        job: u64,
-        tasks: Array,
-        is_suspended: bool,
-    },
+    SuspendTasks { job: u64, tasks: Array, is_suspended: bool },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -238,25 +242,11 @@ pub struct TaskGap {
     pub whole_s: u32,
 }
 
-type NodeNames = BoundedList<BoundedText<NODE_NAME_BYTES_MAX>>;
-
 layouts! { [F: ByteFormat] F;
     enum QueueState: u8, "state of a queue" { 0 => Up, 1 => Down, 2 => Drain, 3 => Inactive }
     enum RebootMode: u8, "mode of a reboot" { 0 => Move, 1 => Drain, 2 => WhenIdle }
     enum RebootNextState: u8, "state after a reboot" { 0 => Unchanged, 1 => Resume, 2 => Down }
     struct RebootOptions { mode, at_once, next_state, reason: BoundedText<1024> }
-}
-
-layouts! { WireFormat;
-    enum OperatorOrder: u8, "operator's order" {
-        1 => SetQueueState { queues: BoundedList<LabelLayout>, state },
-        2 => SetNodesDown { nodes: NodeNames, reason: BoundedText<1024> },
-        3 => Reboot { nodes: NodeNames, options },
-        4 => CancelReboot { nodes: NodeNames },
-        5 => Suspend { jobs, is_suspended },
-        6 => SetPower { nodes: NodeNames, is_on },
-        7 => SuspendTasks { job, tasks, is_suspended },
-    }
 }
 
 layouts! { StoredFormat;

@@ -2,6 +2,10 @@
 
 use super::ResourceRequest;
 use super::query::accounting::{AccountingRow, row};
+use crate::codec::ByteLayout;
+use crate::stored::StoredFormat;
+use crate::wire::fields::{Numbers, checked};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The maximum length of a cron table's text, in bytes.
 pub const CRON_TEXT_BYTES_MAX: usize = 64 << 10;
@@ -45,9 +49,9 @@ pub struct CronTable {
 }
 
 /// A request about cron tables. Without a uid it means the sender's table.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CronRequest {
-    Install(CronTable),
+    Install(#[serde(deserialize_with = "bounded_table")] CronTable),
     Show {
         uid: Option<u32>,
     },
@@ -56,9 +60,14 @@ pub enum CronRequest {
     },
     /// The next runs of these users (empty: of all), soonest first.
     NextRuns {
+        #[serde(deserialize_with = "Numbers::deserialize")]
         uids: Vec<u32>,
         count_max: u32,
     },
+}
+
+fn bounded_table<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CronTable, D::Error> {
+    checked(deserializer, |table: &CronTable| StoredFormat::to_bytes(table).len() <= CRON_TABLE_BYTES_MAX)
 }
 
 row! {

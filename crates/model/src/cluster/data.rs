@@ -5,13 +5,15 @@
 //! Long data is sent in contiguous chunks ([`DataRequest::Chunk`], [`DataReply::Chunk`]). The receiver checks them
 //! against the announced length and checksum. Chunks are not acknowledged: TCP's flow control slows the sender down.
 //!
-//! Kinds 0xa0–0xaf and 0xe0–0xef come from the connecting side, 0xb0–0xbf from the accepting node. Only
-//! [`DataRequest::ReadFile`] contains a path: jobs, subtasks, attempts and steps are numbers, and broadcast files are
+//! Only [`DataRequest::ReadFile`] contains a path: jobs, subtasks, attempts and steps are numbers, and broadcast files are
 //! identified by their hash.
 
 use super::MessageKindSpec;
+use crate::codec::{BoundedList, TruncatedText};
+use crate::wire::fields::{AsStored, AtMost, ByLayout, Chunk, CutText, NodeName, Reason, Text, checked};
 use crate::wire::{OutputFrame, OutputPosition};
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
+use serde::{Deserialize, Deserializer, Serialize};
 
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of results in one [`DataRequest::FetchResults`].
@@ -29,52 +31,16 @@ pub const RUN_REQUEST_BYTES_MAX: usize = 128 << 10;
 /// Prefix of a node's notice that it does not copy a job's checkpoints and results to another node.
 pub const NO_REPLICATION_NOTICE: &str = "checkpoints and results are not copied to another node";
 
+const REQUEST_KIND: u8 = 0xa0;
+const REPLY_KIND: u8 = 0xb0;
+
 /// The data message kinds that the connecting side may send.
-pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[
-    (0xa0, "fetch results", 32 + FETCH_RESULTS_MAX * 28),
-    (0xa1, "put copy", 256),
-    (0xa2, "piece", CHUNK_BYTES_MAX + 4),
-    (0xa3, "list copies", 64 + CHECKPOINT_COPIES_MAX * 8),
-    (0xa4, "get copy", 64),
-    (0xa5, "push file", 8 << 20),
-    (0xa6, "get file", 64),
-    (0xa7, "forget", 16),
-    (0xa8, "put file", 512),
-    (0xa9, "watch copies", 16),
-    (0xaa, "stacks", 64),
-    (0xab, "run", RUN_REQUEST_BYTES_MAX),
-    (0xac, "signal", 64),
-    (0xad, "written", 64),
-    (0xae, "items", 64),
-    (0xaf, "put result", 128),
-    (0xe0, "read file", 8 << 10),
-    (0xe1, "read output", 64),
-    (0xe2, "x11", 64),
-    (0xe3, "change time", 8 << 10),
-    (0xe4, "job of connection", 64),
-];
+pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[(REQUEST_KIND, super::BODY_BYTES_MAX)];
 
 /// The data message kinds that the accepting node may send.
-pub const DATA_REPLY_KINDS: &[MessageKindSpec] = &[
-    (0xb0, "result", CHUNK_BYTES_MAX + 64),
-    (0xb1, "piece", CHUNK_BYTES_MAX + 4),
-    (0xb2, "no result", 8 << 10),
-    (0xb3, "done", 0),
-    (0xb4, "copies", 64 + CHECKPOINT_COPIES_MAX * 16),
-    (0xb5, "length", 16),
-    (0xb6, "passed on", 8 << 20),
-    (0xb7, "no", 8 << 10),
-    (0xb8, "backtrace", (BACKTRACE_FRAMES_MAX + 8) * (BACKTRACE_FRAME_BYTES_MAX + 4)),
-    (0xb9, "errors", CHUNK_BYTES_MAX + 4),
-    (0xba, "written", 64),
-    (0xbb, "exited", 64),
-    (0xbc, "file piece", CHUNK_BYTES_MAX + 64),
-    (0xbd, "held output", 2 * CHUNK_BYTES_MAX),
-    (0xbe, "change time", 64),
-    (0xbf, "job of connection", 64),
-];
+pub const DATA_REPLY_KINDS: &[MessageKindSpec] = &[(REPLY_KIND, super::BODY_BYTES_MAX)];
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ResultRequest {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
@@ -85,32 +51,40 @@ pub struct ResultRequest {
 }
 
 /// Another node of the cluster.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct NodeAddress {
+    #[serde(with = "NodeName")]
     pub name: String,
     /// The node's peer port as host:port; empty if it has none.
+    #[serde(with = "Text::<4096>")]
     pub address: String,
     /// Fingerprint of the node's key, as text; empty if it has no key.
+    #[serde(with = "Text::<100>")]
     pub fingerprint: String,
 }
 
 /// The stack of one thread of a rank's process.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ThreadBacktrace {
     pub rank: Rank,
     pub subtask: SubtaskId,
     pub pid: u32,
+    #[serde(with = "CutText::<BACKTRACE_FRAME_BYTES_MAX>")]
     pub program: String,
     /// Whether this is the process's first thread.
     pub is_main: bool,
     /// Stack frames, innermost first, without addresses; at most [`BACKTRACE_FRAMES_MAX`].
+    #[serde(
+        with = "ByLayout::<BoundedList<TruncatedText<BACKTRACE_FRAME_BYTES_MAX>, BACKTRACE_FRAMES_MAX>>"
+    )]
     pub frames: Vec<String>,
     /// Why there are no frames.
+    #[serde(with = "CutText::<BACKTRACE_FRAME_BYTES_MAX>")]
     pub error: String,
 }
 
 /// Tells whether a path names the same file on two hosts.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SharedFileId {
     pub inode: u64,
     /// Tells equal inode numbers on the disks of two hosts apart; 0 on a file system that several hosts may mount.
@@ -125,16 +99,17 @@ impl SharedFileId {
 }
 
 /// A part of a file that a job's output goes to.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FilePiece {
     pub file: SharedFileId,
     /// The length of the whole file, in bytes.
     pub file_bytes: u64,
+    #[serde(with = "Chunk")]
     pub bytes: Vec<u8>,
 }
 
 /// A node's copy of output that is meant for a dcrun.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct HeldOutput {
     /// Whether output before these frames is no longer on the node.
     pub has_gap: bool,
@@ -146,13 +121,14 @@ pub struct HeldOutput {
 }
 
 /// Messages from the connecting side to a node's dcd.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DataRequest {
     /// Requests results, which are sent one after another and followed by [`DataReply::Done`]. More may be requested
     /// before that.
     FetchResults {
         job: JobUuid,
         /// At most [`FETCH_RESULTS_MAX`].
+        #[serde(deserialize_with = "AtMost::<FETCH_RESULTS_MAX>::deserialize")]
         results: Vec<ResultRequest>,
     },
     /// Asks the node to store a copy of a checkpoint. [`DataReply::Length`] says whether to send its chunks,
@@ -164,19 +140,22 @@ pub enum DataRequest {
         /// Length of the whole file, in bytes.
         bytes: u64,
         /// The sending node; if it is lost, the copy is forwarded.
+        #[serde(with = "Text::<64>")]
         from: String,
         /// The subtask's checkpoints to retain when newer ones arrive, at most two; empty: unchanged.
+        #[serde(deserialize_with = "AtMost::<2>::deserialize")]
         retained: Vec<Restart>,
         /// Whether this is a forwarded copy of a copy: `retained` then adds to the earlier list, which may be newer.
         is_forwarded: bool,
     },
     /// The next bytes of the announced data.
-    Chunk(Vec<u8>),
+    Chunk(#[serde(with = "Chunk")] Vec<u8>),
     /// Asks for the newest checkpoints that the node has of each of these subtasks, from attempts before
     /// the given ones.
     ListCopies {
         job: JobUuid,
         /// Subtask, and its attempt that is about to be launched; at most [`CHECKPOINT_COPIES_MAX`].
+        #[serde(deserialize_with = "AtMost::<CHECKPOINT_COPIES_MAX>::deserialize")]
         below: Vec<(SubtaskId, Attempt)>,
     },
     GetCopy {
@@ -194,6 +173,7 @@ pub enum DataRequest {
         /// The file's owner. Trusted only from a node; for a command, the authenticated user counts.
         uid: u32,
         /// The nodes to forward the file to; at most [`FORWARD_NODES_MAX`].
+        #[serde(deserialize_with = "AtMost::<FORWARD_NODES_MAX>::deserialize")]
         below: Vec<NodeAddress>,
     },
     /// Requests the broadcast file with this hash.
@@ -210,6 +190,7 @@ pub enum DataRequest {
     /// it is in place.
     PutFile {
         /// The file's name, valid by [`super::files::is_valid_file_name`].
+        #[serde(deserialize_with = "file_name")]
         name: String,
         /// The file's length, in bytes.
         bytes: u64,
@@ -227,6 +208,7 @@ pub enum DataRequest {
     /// by an empty one. Each side sends one chunk of a stream and waits until it is written.
     Run {
         job: JobUuid,
+        #[serde(serialize_with = "AsStored::serialize", deserialize_with = "command_line")]
         argv: Vec<Vec<u8>>,
         /// The one task of an array beside which it runs.
         task: Option<SubtaskId>,
@@ -256,6 +238,7 @@ pub enum DataRequest {
         /// Length of the whole file, in bytes.
         bytes: u64,
         /// The sending node's name; if that node is lost, the copy is forwarded.
+        #[serde(with = "Text::<64>")]
         from: String,
     },
     /// Asks which job of the user `uid` has the TCP connection from this port of the node.
@@ -266,12 +249,14 @@ pub enum DataRequest {
     /// Requests the [`DataReply::ChangeTime`] of a file that the user `uid` owns.
     ChangeTime {
         uid: u32,
+        #[serde(with = "serde_bytes")]
         path: Vec<u8>,
     },
     /// Requests a [`DataReply::FilePiece`] of a file that the user `uid` owns.
     ReadFile {
         uid: u32,
         /// An absolute path, or one that begins with a job's uuid, for a file in that job's directory.
+        #[serde(with = "serde_bytes")]
         path: Vec<u8>,
         offset: u64,
         /// The most bytes to send; at most [`CHUNK_BYTES_MAX`] are.
@@ -285,7 +270,7 @@ pub enum DataRequest {
 }
 
 /// Messages from a node's dcd to the connecting side.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DataReply {
     /// A result's header and first chunk; the remaining chunks follow.
     Result {
@@ -298,32 +283,37 @@ pub enum DataReply {
         values_per_cell: u32,
         /// Length from the requested offset on, in bytes.
         bytes: u64,
+        #[serde(with = "Chunk")]
         chunk: Vec<u8>,
     },
     /// The next bytes of the announced data.
-    Chunk(Vec<u8>),
+    Chunk(#[serde(with = "Chunk")] Vec<u8>),
     /// The node does not have this result.
     NoResult {
         index: u32,
+        #[serde(with = "Reason")]
         why: String,
     },
     /// All requested data is sent, or all received data is on disk.
     Done,
     /// Checkpoints that this node has.
-    Copies(Vec<(SubtaskId, Restart)>),
+    Copies(
+        #[serde(deserialize_with = "AtMost::<CHECKPOINT_COPIES_MAX>::deserialize")] Vec<(SubtaskId, Restart)>,
+    ),
     /// The length of a requested file, whose bytes follow, or of an offered file, whose bytes are wanted. `None`: an
     /// offered file is here already, a requested one does not exist.
     Length(Option<u64>),
     /// The file has reached this node and all target nodes except those in `failed`.
     Forwarded {
         /// Names of the nodes that lack the file, each with the reason.
+        #[serde(deserialize_with = "AtMost::<FORWARD_NODES_MAX>::deserialize")]
         failed: Vec<(String, String)>,
     },
     /// The request failed for this reason. The connection remains usable.
-    Refused(String),
+    Refused(#[serde(with = "Reason")] String),
     Backtrace(ThreadBacktrace),
     /// A chunk of the exec session's standard error; its standard output comes as [`DataReply::Chunk`].
-    Stderr(Vec<u8>),
+    Stderr(#[serde(with = "Chunk")] Vec<u8>),
     /// Acknowledges that the latest chunk of the exec session's input has been written.
     Written,
     /// The exit status of the exec session's command, as a shell shows it.
@@ -336,3 +326,31 @@ pub enum DataReply {
     JobOfConnection(Option<u64>),
     HeldOutput(HeldOutput),
 }
+
+fn command_line<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
+    let argv: Vec<Vec<u8>> = AsStored::deserialize(deserializer)?;
+    match argv.iter().map(|word| word.len() + 1).sum() {
+        0..=RUN_REQUEST_BYTES_MAX => Ok(argv),
+        _ => Err(serde::de::Error::custom("a command line that is too long")),
+    }
+}
+
+fn file_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    checked(deserializer, |name: &String| name.len() <= 255 && super::files::is_valid_file_name(name))
+}
+
+impl DataRequest {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        REQUEST_KIND
+    }
+}
+
+impl DataReply {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        REPLY_KIND
+    }
+}
+
+crate::wire::encoding::bodies!(DataRequest, DataReply);

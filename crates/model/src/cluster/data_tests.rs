@@ -102,8 +102,8 @@ fn sample_log_messages() -> (Vec<DataRequest>, Vec<DataReply>) {
 }
 
 #[test]
-fn data_messages_round_trip() {
-    assert_round_trips(
+fn data_messages_round_trip_with_the_bytes_of_this_protocol() {
+    let requests = assert_round_trips(
         &[
             sample_requests(),
             sample_session_requests(),
@@ -117,7 +117,7 @@ fn data_messages_round_trip() {
         |m| (m.kind(), m.body()),
         DataRequest::decode,
     );
-    assert_round_trips(
+    let replies = assert_round_trips(
         &[
             sample_replies(),
             sample_session_replies(),
@@ -129,27 +129,24 @@ fn data_messages_round_trip() {
         |m| (m.kind(), m.body()),
         DataReply::decode,
     );
+    super::tests::assert_bytes_of_protocol("cluster/data_golden.hex", [requests, replies].concat());
 }
 
 #[test]
 fn oversized_or_unsafe_data_messages_are_rejected() {
-    let piece = DataRequest::Chunk(vec![0; CHUNK_BYTES_MAX + 1]).body();
-    assert!(DataRequest::decode(0xa2, &piece).is_err());
-    let below = vec![(SubtaskId(1), Attempt(2)); CHECKPOINT_COPIES_MAX + 1];
-    assert!(DataRequest::decode(0xa3, &DataRequest::ListCopies { job: JOB, below }.body()).is_err());
-    for name in ["", "..", "a/b", ".tmp-1"] {
-        let body = DataRequest::PutFile { name: name.into(), bytes: 1 }.body();
-        assert!(DataRequest::decode(0xa8, &body).is_err(), "{name:?}");
+    let is_accepted = |request: DataRequest| DataRequest::decode(request.kind(), &request.body()).is_ok();
+    for (excess, is_valid) in [(0, true), (1, false)] {
+        assert_eq!(is_accepted(DataRequest::Chunk(vec![0; CHUNK_BYTES_MAX + excess])), is_valid);
+        let argv = vec![vec![b'x'; RUN_REQUEST_BYTES_MAX - 1 + excess]];
+        assert_eq!(is_accepted(DataRequest::Run { job: JOB, argv, task: None }), is_valid);
+        let below = vec![(SubtaskId(1), Attempt(2)); CHECKPOINT_COPIES_MAX + excess];
+        assert_eq!(is_accepted(DataRequest::ListCopies { job: JOB, below }), is_valid);
     }
-    // A count larger than the input allocates nothing.
-    let mut body = JOB.0.to_vec();
-    body.extend(u32::MAX.to_le_bytes());
-    assert!(DataRequest::decode(0xa0, &body).is_err());
-}
-
-#[test]
-fn data_messages_have_the_bytes_of_this_protocol() {
-    let requests = sample_requests().into_iter().map(|m| [vec![m.kind()], m.body()].concat());
-    let replies = sample_replies().into_iter().map(|m| [vec![m.kind()], m.body()].concat());
-    super::tests::assert_bytes_of_protocol("cluster/data_golden.hex", requests.chain(replies));
+    for name in ["", "..", "a/b", ".tmp-1"] {
+        assert!(!is_accepted(DataRequest::PutFile { name: name.into(), bytes: 1 }), "{name:?}");
+    }
+    // A length above that of the input allocates nothing.
+    let chunk = DataRequest::Chunk(Vec::new());
+    let body = [&chunk.body()[..1], &[0xff; 8], &[0x0f]].concat();
+    assert_eq!(DataRequest::decode(chunk.kind(), &body), Err(crate::codec::DecodeError::Truncated));
 }

@@ -166,17 +166,15 @@ fn filled_messages_round_trip() {
 }
 
 #[test]
-fn added_accounting_columns_follow_old_encoding() {
+fn added_accounting_columns_are_stored_and_sent() {
     use crate::codec::ByteLayout;
-    let first = vec![
+    let mut entries = vec![
         AccountingEntry { id: 1, ..AccountingEntry::default() },
         AccountingEntry { id: 2, ..AccountingEntry::default() },
     ];
-    let mut entries = first.clone();
     (entries[1].preemptions, entries[1].comment) = (3, "c".into());
     let stored = crate::stored::StoredFormat::to_bytes(&entries);
     assert_eq!(crate::stored::StoredFormat::from_bytes(&stored), Ok(entries.clone()));
-    let [old, new] = [first, entries].map(|entries| ToClient::AccountingEntries { request: 1, entries });
-    assert!(new.body().starts_with(&old.body()));
-    assert_eq!(ToClient::decode(new.kind(), &new.body()), Ok(new));
+    let reply = ToClient::AccountingEntries { request: 1, entries };
+    assert_eq!(ToClient::decode(reply.kind(), &reply.body()), Ok(reply));
 }

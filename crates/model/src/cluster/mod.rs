@@ -1,10 +1,9 @@
 //! Messages between the processes of a cluster: dcd and dcsched ([`node`]), commands and dcsched
 //! ([`client`]). Data between nodes and commands bypasses dcsched and goes to dcd directly ([`peer`]).
 //!
-//! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE_KINDS`],
-//! [`node::TO_NODE_KINDS`], [`client::FROM_CLIENT_KINDS`], [`client::TO_CLIENT_KINDS`], [`peer::FROM_PEER_KINDS`] and [`peer::TO_PEER_KINDS`] list
-//! the kinds each side may send, with their longest bodies. Both sides send [`crate::PROTOCOL`] in dc-link's
-//! greeting. `layouts.rs` defines the encoding of all bodies.
+//! A message is a kind (u8) and a body in a dc-link frame. The kind says who may send the message and how long it may be,
+//! which is checked before the body is read; each module has a table of its kinds. Both sides send [`crate::PROTOCOL`] in
+//! dc-link's greeting. `wire/encoding.rs` describes the bodies.
 
 mod cancel_outcome;
 mod charge;
@@ -15,7 +14,6 @@ pub mod data;
 pub mod definitions;
 mod enrol;
 pub mod files;
-mod layouts;
 pub mod limits;
 pub mod node;
 mod node_check;
@@ -70,8 +68,15 @@ pub use request::size_change::{ExpectedShape, SizeChange};
 pub use request::step::StepRequest;
 pub use run::{JobKind, RunId, Target};
 
-/// A kind of message: its number, its name, and the longest body it may have, in bytes.
-pub type MessageKindSpec = (u8, &'static str, usize);
+/// A kind of message: its number, and the longest body it may have, in bytes.
+pub type MessageKindSpec = (u8, usize);
+
+/// The longest body of a message that has neither lists nor long texts, with room for later fields.
+pub const SHORT_BODY_BYTES_MAX: usize = 8 << 10;
+/// The longest body of a request or report.
+const BODY_BYTES_MAX: usize = 8 << 20;
+/// The longest body of a message from the scheduler. Its senders fill 15 MiB at most.
+const SCHEDULER_BODY_BYTES_MAX: usize = 16 << 20;
 
 /// The longest submission that any scheduler takes, in bytes: a job record with its subtasks.
 pub const SUBMIT_BYTES_MAX: usize = 256 << 20;

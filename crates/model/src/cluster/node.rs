@@ -9,50 +9,25 @@
 //! registers anew. A starter's first lease is dcd's own. A starter numbers its reports and repeats them until
 //! they are acknowledged.
 
-use super::data::NodeAddress;
+use super::data::{FORWARD_NODES_MAX, NodeAddress};
 use super::node_jobs::NodeJobList;
 use super::occupancy::{OccupancyOrder, OccupancyReport};
-use super::{MessageKindSpec, RankProgress, SchedulerPosition};
+use super::{MessageKindSpec, PROGRESS_RANKS_MAX, RankProgress, SchedulerPosition};
 use crate::lease::LeaseTerms;
+use crate::wire::fields::{AtMost, NodeName, Reason, Text, Texts};
 use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId, Topology};
+use serde::{Deserialize, Serialize};
 
-pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[
-    (0x10, "register", 4 << 20),
-    (0x11, "running", 8 << 20),
-    (0x12, "settled", 0),
-    (0x13, "heartbeat", 64),
-    (0x14, "report", 8 << 20),
-    (0x15, "closed", 64),
-    (0x16, "cannot open", 8 << 10),
-    (0x17, "progress", 512 << 10),
-    (0x18, "occupancy report", 8 << 20),
-    (0x19, "checks passed", 64),
-    (0x1a, "list jobs", 64),
-    (0x1b, "reboot failed", 8 << 10),
-    (0x1c, "unfit", 8 << 10),
-];
+pub const FROM_NODE_KIND: u8 = 0x10;
+const TO_NODE_KIND: u8 = 0x20;
+
+pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[(FROM_NODE_KIND, super::BODY_BYTES_MAX)];
 
 /// The message kinds that dcsched may send to dcd.
-pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
-    (0x20, "welcome", 64),
-    (0x21, "lease", 64),
-    (0x22, "open", 15 << 20),
-    (0x23, "order", 15 << 20),
-    (0x24, "acknowledge", 64),
-    (0x25, "close", 64),
-    (0x26, "peers", 8 << 20),
-    (0x27, "keys", 15 << 20),
-    (0x28, "terms", 64),
-    (0x29, "position", 64),
-    (0x2a, "fetch", 64),
-    (0x2b, "occupancy order", 8 << 20),
-    (0x2c, "jobs", 8 << 20),
-    (0x2d, "reboot", 0),
-    (0x2e, "repeated reboot", 0),
-];
+pub const TO_NODE_KINDS: &[MessageKindSpec] = &[(TO_NODE_KIND, super::SCHEDULER_BODY_BYTES_MAX)];
 
 /// One run of dcd on one boot of a host. Nothing that was sent to an earlier incarnation applies to this one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct NodeIncarnation {
     pub boot_id: [u8; 16],
     /// Counts the starts of dcd with this state directory, from 1.
@@ -62,7 +37,7 @@ pub struct NodeIncarnation {
 }
 
 /// How all processes of a job can be killed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum KillMode {
     /// Processes are found by searching for descendants: one that forks fast enough may escape.
@@ -74,16 +49,17 @@ pub enum KillMode {
 }
 
 /// Resources that control groups can limit.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CgroupLimitSupport {
     pub memory: bool,
     pub pids: bool,
     pub cpuset: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeRegisterMessage {
     /// The node's name in the cluster.
+    #[serde(with = "NodeName")]
     pub name: String,
     pub incarnation: NodeIncarnation,
     /// Time since boot, in ns.
@@ -91,6 +67,7 @@ pub struct NodeRegisterMessage {
     /// The newest scheduler epoch this dcd has seen; it must not obey a scheduler with a lower one.
     pub epoch_seen: u32,
     /// The node's peer port as host:port; empty if it has none.
+    #[serde(with = "Text::<4096>")]
     pub address: String,
     /// Allowed cores, caches, NUMA domains with their memory, and the host's name.
     pub topology: Topology,
@@ -110,17 +87,19 @@ pub struct NodeRegisterMessage {
     pub limits: CgroupLimitSupport,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
+    #[serde(with = "Text::<64>")]
     pub version: String,
     /// Digest of the keys that the node last received ([`ToNode::Keys`]); zeros if none since dcd started.
     pub keys_digest: [u8; 32],
     /// The latest [`ToNode::Position`].
     pub position: Option<SchedulerPosition>,
     /// What the node lacks of its configured or former hardware; empty if nothing.
+    #[serde(with = "Reason")]
     pub missing_hardware: String,
 }
 
 /// An attempt that a node holds, as the node reports it when it registers.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeldAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
@@ -134,7 +113,7 @@ pub struct HeldAttempt {
     pub from: Option<Restart>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FromNode {
     Register(Box<NodeRegisterMessage>),
     /// Lists the attempts that a job's starter holds on this node.
@@ -172,6 +151,7 @@ pub enum FromNode {
         /// The starter's sequence number for the report; 0: not to be acknowledged.
         seq: u64,
         /// The whole frame, with its length.
+        #[serde(with = "serde_bytes")]
         frame: Vec<u8>,
     },
     /// The job's starter is gone: closed by [`ToNode::Close`], or died with all it ran.
@@ -185,16 +165,19 @@ pub enum FromNode {
     /// The node could not open the job.
     CannotOpen {
         job: JobUuid,
+        #[serde(with = "Reason")]
         why: String,
         /// Whether the cause lies with the job, such as its user or its files of `--bcast`, so that waiting does not help.
         is_lasting: bool,
     },
     /// A check has failed, or the hook of a job without an occupancy: the node is to be drained.
     Unhealthy {
+        #[serde(with = "Reason")]
         reason: String,
     },
     /// The node cannot follow [`ToNode::Reboot`].
     RebootFailed {
+        #[serde(with = "Reason")]
         reason: String,
     },
     /// No check fails.
@@ -207,13 +190,14 @@ pub enum FromNode {
     Progress {
         job: JobUuid,
         /// At most [`PROGRESS_RANKS_MAX`].
+        #[serde(deserialize_with = "AtMost::<PROGRESS_RANKS_MAX>::deserialize")]
         ranks: Vec<RankProgress>,
         /// Whether a rank polls for checkpoint requests, so that it would save one if asked.
         polls_for_checkpoints: bool,
     },
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ToNode {
     Welcome {
         epoch: u32,
@@ -245,13 +229,19 @@ pub enum ToNode {
         id: u64,
         uid: u32,
         /// The job record in spool's format.
+        #[serde(with = "serde_bytes")]
         record: Vec<u8>,
         /// A whole frame of [`crate::wire::ToStarter::Hello`], with its length and an empty spool path: dcd
         /// fills in its own.
+        #[serde(with = "serde_bytes")]
         hello: Vec<u8>,
     },
     /// Whole frames of [`crate::wire::ToStarter`], with their lengths.
-    StarterFrames { job: JobUuid, frames: Vec<u8> },
+    StarterFrames {
+        job: JobUuid,
+        #[serde(with = "serde_bytes")]
+        frames: Vec<u8>,
+    },
     /// All reports of this starter up to this number are on disk.
     Acknowledge { job: JobUuid, starter: u64, seq: u64 },
     /// Nothing more will be launched on this node for this job: end its starter.
@@ -266,6 +256,7 @@ pub enum ToNode {
     /// All nodes of the cluster, including this one: sent after [`ToNode::Welcome`], and when they change.
     Peers {
         /// Sorted by name.
+        #[serde(deserialize_with = "AtMost::<FORWARD_NODES_MAX>::deserialize")]
         nodes: Vec<NodeAddress>,
     },
     /// The keys accepted at the node's peer port, in place of its own peers file. Sent after
@@ -275,8 +266,26 @@ pub enum ToNode {
         /// Whether this is the complete list of keys; else they are added to those the node has.
         all: bool,
         /// Fingerprints that are no longer accepted.
+        #[serde(with = "Texts::<512>")]
         revoked: Vec<String>,
         /// Lines in the format of a peers file.
+        #[serde(with = "Texts::<512>")]
         lines: Vec<String>,
     },
 }
+
+impl FromNode {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        FROM_NODE_KIND
+    }
+}
+
+impl ToNode {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        TO_NODE_KIND
+    }
+}
+
+crate::wire::encoding::bodies!(FromNode, ToNode);

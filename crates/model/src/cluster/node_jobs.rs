@@ -3,9 +3,11 @@
 
 use crate::CpuSet;
 use crate::wire::ScriptMemory;
+use crate::wire::fields::Texts;
+use serde::{Deserialize, Serialize};
 
 /// What a job, an allocation or a task of an array has of one node. Steps are part of their allocation.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobOnNode {
     pub id: u64,
     /// The index of an array's task.
@@ -23,6 +25,7 @@ pub struct JobOnNode {
     /// The value of `SLURM_JOB_ID`.
     pub number: u64,
     /// The addresses of the job's nodes, beginning with its script's; empty if the user has no other job on this node.
+    #[serde(with = "Texts::<4096>")]
     pub addresses: Vec<String>,
 }
 
@@ -30,7 +33,7 @@ pub struct JobOnNode {
 pub const BOOKINGS_QUESTION: u64 = 0;
 
 /// The answer to [`super::FromNode::ListJobs`].
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct NodeJobList {
     /// The number of the question.
     pub number: u64,

@@ -5,12 +5,13 @@
 //! Only a node that sends [`OccupancyReport::List`] after its welcome gets orders for occupancies. It keeps them on its
 //! disk, and the scheduler journals none. docs/design/occupancy-states.md has the tables.
 
-use crate::codec::{BoundedList, BoundedText, TruncatedText};
+use crate::codec::{BoundedList, BoundedText};
 use crate::stored::StoredFormat;
-use crate::wire::WireFormat;
+use crate::wire::fields::{CutText, Texts};
 use crate::{CpuSet, GresDevice, JobId, JobUuid, layouts};
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Occupancy {
     /// Unique on the node.
     pub number: u64,
@@ -26,7 +27,7 @@ pub struct Occupancy {
 }
 
 /// How a job has ended, in the encoding of wait(2).
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobWaitStatus {
     pub own: u16,
     /// The highest among the job's steps.
@@ -34,18 +35,19 @@ pub struct JobWaitStatus {
 }
 
 /// An occupancy as a node stores it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OccupancyRecord {
     pub occupancy: Occupancy,
     /// False for a job that ran on the node before it asked for occupancies.
     pub needs_prolog: bool,
     /// The hooks' variables that only the scheduler knows, `NAME=value` each.
+    #[serde(with = "Texts::<{ 1 << 20 }>")]
     pub variables: Vec<String>,
     /// Set once the job has left the node.
     pub end: Option<JobWaitStatus>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum OccupancyOrder {
     /// Begins an occupancy, or replaces its resources and variables because it has grown.
     Begin(Box<OccupancyRecord>),
@@ -55,7 +57,7 @@ pub enum OccupancyOrder {
     Forget { number: u64 },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum OccupancyPhase {
     Prolog,
     Running,
@@ -63,14 +65,15 @@ pub enum OccupancyPhase {
     Done,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OccupancyState {
     pub phase: OccupancyPhase,
     /// Why the prolog or the epilog has failed; empty if neither has.
+    #[serde(with = "CutText::<4096>")]
     pub failure: String,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum OccupancyReport {
     /// All occupancies that the node has.
     List(Vec<(Occupancy, OccupancyState)>),
@@ -81,16 +84,6 @@ pub enum OccupancyReport {
 }
 
 type HookVariables = BoundedList<BoundedText<{ 1 << 20 }>>;
-
-layouts! { WireFormat;
-    struct Occupancy { number, job, uuid, task, uid, cpus, devices, mem_bytes }
-    struct JobWaitStatus { own, of_steps }
-    struct OccupancyRecord { occupancy, needs_prolog, variables: HookVariables, end }
-    enum OccupancyOrder: u8, "order about an occupancy" { 1 => Begin(record), 2 => End { number, status }, 3 => Forget { number } }
-    enum OccupancyPhase: u8, "phase of an occupancy" { 1 => Prolog, 2 => Running, 3 => Epilog, 4 => Done }
-    struct OccupancyState { phase, failure: TruncatedText<4096> }
-    enum OccupancyReport: u8, "report of occupancies" { 1 => List(all), 2 => Changed { number, state } }
-}
 
 layouts! { StoredFormat;
     struct Occupancy { number, job, uuid, task, uid, cpus, devices, mem_bytes }

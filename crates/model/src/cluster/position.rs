@@ -1,6 +1,8 @@
 //! The journal position that a node has seen, used to detect a scheduler that runs on an older copy of its state.
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SchedulerPosition {
     /// Identifies the journal's history: it differs between clusters, and changes with each restore.
     pub history: u64,

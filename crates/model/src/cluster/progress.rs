@@ -2,11 +2,12 @@
 //! disk.
 
 use crate::{Attempt, SubtaskId};
+use serde::{Deserialize, Serialize};
 
 /// The maximum number of ranks in one progress message: above the number of cores of any node.
 pub const PROGRESS_RANKS_MAX: usize = 1 << 14;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RankProgress {
     pub subtask: SubtaskId,
     pub attempt: Attempt,

@@ -1,41 +1,63 @@
 //! Messages between a command and a relay, which connects it to a node. After `opened` the connection carries
 //! no more frames, only the bytes between the command and that node's peer port, which are a TLS connection
 //! of their own.
-//!
-//! Kind 0xc0 comes from the connecting side, 0xd0 and 0xd1 from the relay.
 
-use super::MessageKindSpec;
+use super::{MessageKindSpec, SHORT_BODY_BYTES_MAX};
+use crate::wire::fields::Text;
+use serde::{Deserialize, Serialize};
 
 /// The maximum length of a node's address in a request to a relay, in bytes: a host's name (RFC 1035), and a port.
 pub const ADDRESS_BYTES_MAX: usize = 264;
 
 /// The maximum length of a relay's reason for a refusal, in bytes.
-pub(super) const REFUSAL_TEXT_BYTES_MAX: usize = 4096;
+const REFUSAL_TEXT_BYTES_MAX: usize = 4096;
+
+const REQUEST_KIND: u8 = 0xc0;
+const REPLY_KIND: u8 = 0xd0;
 
 /// The message kinds that the connecting side may send to a relay.
-pub const RELAY_REQUEST_KINDS: &[MessageKindSpec] = &[(0xc0, "connect", ADDRESS_BYTES_MAX + 4)];
+pub const RELAY_REQUEST_KINDS: &[MessageKindSpec] = &[(REQUEST_KIND, SHORT_BODY_BYTES_MAX)];
 
-pub const RELAY_REPLY_KINDS: &[MessageKindSpec] =
-    &[(0xd0, "opened", 0), (0xd1, "refused", REFUSAL_TEXT_BYTES_MAX + 4)];
+pub const RELAY_REPLY_KINDS: &[MessageKindSpec] = &[(REPLY_KIND, SHORT_BODY_BYTES_MAX)];
 
 /// Messages from the connecting side to a relay.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RelayConnectRequest {
     /// Asks for a connection to a node: the first and only message. Nothing else is sent before the answer.
     Connect {
         /// The node's peer port, exactly as the scheduler spells it: the relay connects to no other address.
+        #[serde(with = "Text::<ADDRESS_BYTES_MAX>")]
         address: String,
     },
 }
 
 /// Messages from a relay to the connecting side.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RelayConnectReply {
     /// Connected: what follows comes from the node.
     Opened,
     /// The relay did not connect, for the given reason. The connection ends.
-    Refused { text: String },
+    Refused {
+        #[serde(with = "Text::<REFUSAL_TEXT_BYTES_MAX>")]
+        text: String,
+    },
 }
+
+impl RelayConnectRequest {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        REQUEST_KIND
+    }
+}
+
+impl RelayConnectReply {
+    #[must_use]
+    pub fn kind(&self) -> u8 {
+        REPLY_KIND
+    }
+}
+
+crate::wire::encoding::bodies!(RelayConnectRequest, RelayConnectReply);
 
 #[cfg(test)]
 mod tests {
@@ -46,8 +68,8 @@ mod tests {
         let connect = RelayConnectRequest::Connect { address: "n1:72".to_owned() };
         let refused = RelayConnectReply::Refused { text: "no".to_owned() };
         assert_eq!(RelayConnectRequest::decode(0xc0, &connect.body()), Ok(connect));
-        assert_eq!(RelayConnectReply::decode(0xd0, &[]), Ok(RelayConnectReply::Opened));
-        assert_eq!(RelayConnectReply::decode(0xd1, &refused.body()), Ok(refused));
+        assert_eq!(RelayConnectReply::decode(0xd0, &[0]), Ok(RelayConnectReply::Opened));
+        assert_eq!(RelayConnectReply::decode(0xd0, &refused.body()), Ok(refused));
     }
 
     #[test]

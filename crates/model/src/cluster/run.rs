@@ -2,6 +2,7 @@
 
 use super::ResourceRequest;
 use crate::{JobId, SubtaskId};
+use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,7 +67,7 @@ impl JobKind {
 }
 
 /// A job that is no array, or one task of an array: what holds resources, has steps, and gets a prolog and an epilog.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct RunId {
     pub job: JobId,
     /// The task's index. Steps and nodes name a task by it, also when the array's spec is gone.

@@ -347,54 +347,68 @@ fn sample_to_peer_messages() -> Vec<ToPeer> {
 
 #[test]
 fn peer_input_rejects_other_starter_frames() {
-    let mut bytes = Vec::new();
-    ToStarter::KillAll.encode(&mut bytes);
-    assert!(FromPeer::decode(0x82, &bytes).is_err());
-    bytes.clear();
-    FromStarter::Notice { text: "x".into() }.encode(&mut bytes);
-    assert!(ToPeer::decode(0x92, &bytes).is_err());
+    let order = FromPeer::Input(Box::new(ToStarter::KillAll));
+    assert!(FromPeer::decode(order.kind(), &order.body()).is_err());
+    let report = ToPeer::WantInput(FromStarter::Notice { text: "x".into() });
+    assert!(ToPeer::decode(report.kind(), &report.body()).is_err());
 }
 
+#[test]
+fn a_request_is_bounded_by_more_than_the_length_of_its_body() {
+    use super::cron::{CRON_TEXT_BYTES_MAX, CronEntry, CronRequest, CronTable};
+    let list = |count| FromClient::ListJobs { request: 1, ids: vec![1; count], ended: false };
+    assert!(list(1 << 17).checked_body().is_ok() && list(1 << 18).checked_body().is_err());
+    let entry = CronEntry { command: "x".repeat(CRON_TEXT_BYTES_MAX), ..CronEntry::default() };
+    let install = |count| {
+        let table = CronTable { text: String::new(), entries: vec![entry.clone(); count] };
+        FromClient::Cron { request: 1, action: CronRequest::Install(table) }
+    };
+    assert!(install(15).checked_body().is_ok() && install(16).checked_body().is_err());
+    let change = Box::new(Change { memory: Some(MemoryRequest::All), ..Change::default() });
+    assert!(FromClient::Change { request: 1, jobs: vec![1], change }.checked_body().is_err());
+}
+
+/// Checks one message of each variant, and returns their kinds with their bodies.
 pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
     all: &[M],
     table: &[MessageKindSpec],
     parts: impl Fn(&M) -> (u8, Vec<u8>),
     decode: impl Fn(u8, &[u8]) -> Result<M, crate::codec::DecodeError>,
-) {
-    let mut kinds: Vec<u8> = Vec::new();
+) -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
     for message in all {
         let (kind, body) = parts(message);
         assert_eq!(decode(kind, &body).as_ref(), Ok(message));
         for cut in 0..body.len() {
             assert!(decode(kind, &body[..cut]).is_err(), "{message:?} cut at {cut}");
         }
-        // A later version writes the fields of this one first.
-        let newer = [&body[..], &[0; 32], b"a field of a later version"].concat();
-        assert_eq!(decode(kind, &newer).as_ref(), Ok(message));
-        let (_, name, bytes_max) = table.iter().find(|row| row.0 == kind).expect("in the table");
-        assert!(body.len() <= *bytes_max, "{name} is capped below what it takes");
-        kinds.push(kind);
+        for (other, bytes_max) in table {
+            assert!(*other != kind || body.len() <= *bytes_max, "{message:?} is longer than its kind allows");
+            assert!(*other == kind || decode(*other, &body).is_err(), "{message:?} passes as kind {other}");
+        }
+        frames.push([vec![kind], body].concat());
     }
-    kinds.sort_unstable();
-    let listed: Vec<u8> = table.iter().map(|row| row.0).collect();
-    assert_eq!(kinds, listed, "every kind of the table, once");
+    frames.sort_by_key(|frame| frame[1]);
+    assert!(frames.iter().map(|frame| frame[1]).eq(0..all.len() as u8), "each variant, once");
+    frames
 }
 
 #[test]
-fn cluster_messages_round_trip() {
+fn cluster_messages_round_trip_with_the_bytes_of_this_protocol() {
     use super::occupancy::{OccupancyOrder, OccupancyReport};
+    let mut lines = Vec::new();
     let added = vec![
         FromNode::Occupancy(OccupancyReport::List(Vec::new())),
         FromNode::ChecksPassed { health_resume: true },
         FromNode::ListJobs { number: 1 },
         FromNode::RebootFailed { reason: "no".into() },
     ];
-    assert_round_trips(
+    lines.extend(assert_round_trips(
         &[sample_from_node_messages(), added].concat(),
         FROM_NODE_KINDS,
         |m| (m.kind(), m.body()),
         FromNode::decode,
-    );
+    ));
     let added = vec![
         ToNode::Terms(Default::default()),
         ToNode::Position(Default::default()),
@@ -409,12 +423,12 @@ fn cluster_messages_round_trip() {
         }),
         ToNode::Occupancy(OccupancyOrder::End { number: 1, status: Default::default() }),
     ];
-    assert_round_trips(
+    lines.extend(assert_round_trips(
         &[sample_to_node_messages(), added].concat(),
         TO_NODE_KINDS,
         |m| (m.kind(), m.body()),
         ToNode::decode,
-    );
+    ));
     let added = vec![
         FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
         FromClient::Watch { request: 1, job: JobRef::Id(2), after: 3 },
@@ -440,12 +454,12 @@ fn cluster_messages_round_trip() {
     ))];
     let define = FromClient::Define { request: 1, version: 2, changes };
     let added = [added, vec![FromClient::Failover { request: 1, order }, define]].concat();
-    assert_round_trips(
+    lines.extend(assert_round_trips(
         &[sample_from_client_messages(), added].concat(),
         FROM_CLIENT_KINDS,
         |m| (m.kind(), m.body()),
         FromClient::decode,
-    );
+    ));
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
@@ -468,25 +482,26 @@ fn cluster_messages_round_trip() {
         ToClient::ScriptRun { request: 1, state: Default::default() },
         ToClient::ClusterInfo { request: 1, setup: Default::default() },
     ];
-    assert_round_trips(
+    lines.extend(assert_round_trips(
         &[sample_to_client_messages(), added].concat(),
         TO_CLIENT_KINDS,
         |m| (m.kind(), m.body()),
         ToClient::decode,
-    );
-    assert_round_trips(
+    ));
+    lines.extend(assert_round_trips(
         &sample_from_peer_messages(),
         FROM_PEER_KINDS,
         |m| (m.kind(), m.body()),
         FromPeer::decode,
-    );
+    ));
     let end = super::peer::StreamEnd { subtask: SubtaskId(1), attempt: Attempt(2), rank: Rank(3) };
-    assert_round_trips(
+    lines.extend(assert_round_trips(
         &[sample_to_peer_messages(), vec![ToPeer::Fetched(vec![end])]].concat(),
         TO_PEER_KINDS,
         |m| (m.kind(), m.body()),
         ToPeer::decode,
-    );
+    ));
+    assert_bytes_of_protocol("cluster/golden.hex", lines);
 }
 
 /// Compares messages with a file below `src`, which also seeds the fuzz targets.
@@ -498,16 +513,4 @@ pub(crate) fn assert_bytes_of_protocol(file: &str, lines: impl IntoIterator<Item
     }
     let advice = "raise PROTOCOL if a release has it, and set DC_REWRITE=1";
     assert_eq!(text, std::fs::read_to_string(path).unwrap(), "{advice}");
-}
-
-#[test]
-fn cluster_messages_have_the_bytes_of_this_protocol() {
-    let mut lines = Vec::new();
-    lines.extend(sample_from_node_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
-    lines.extend(sample_to_node_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
-    lines.extend(sample_from_client_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
-    lines.extend(sample_to_client_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
-    lines.extend(sample_from_peer_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
-    lines.extend(sample_to_peer_messages().iter().map(|m| [vec![m.kind()], m.body()].concat()));
-    assert_bytes_of_protocol("cluster/golden.hex", lines);
 }

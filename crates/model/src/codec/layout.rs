@@ -1,5 +1,5 @@
-//! Layouts: types that say how a value of another type is written. One value may have several, so that a message and
-//! a file can change independently.
+//! Layouts: types that say how a value of another type is written. One value may have several, so that
+//! two files can change independently.
 
 use super::{ByteReader, ByteWriter, DecodeError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,5 +1,4 @@
-//! Encodings of dc's small values, shared by all formats. Files contain them, so these bytes never change: a message
-//! that needs different ones names its own layout.
+//! Encodings of dc's small values, shared by all formats. Files contain them, so these bytes never change.
 
 use super::ByteFormat;
 use crate::job::Array;

@@ -11,9 +11,6 @@ use std::path::Path;
 pub const OPENMP_VARIABLES: [&str; 3] = ["OMP_NUM_THREADS", "OMP_PLACES", "OMP_PROC_BIND"];
 
 impl StarterHello {
-    /// The message kind of a hello frame.
-    pub const KIND: u8 = 0x01;
-
     /// Builds the first message for a starter whose job directory is `spool`. Assumes that the starter is not the job's
     /// first (`streams.is_first_open`) and already runs with the job's limits (`limits`); the caller may change both.
     #[must_use]
@@ -190,13 +187,13 @@ mod tests {
         );
     }
 
-    fn round_trip(hello: StarterHello) -> (Vec<u8>, StarterHello) {
+    fn round_trip(hello: StarterHello) -> StarterHello {
         let mut frame = Vec::new();
         ToStarter::Hello(Box::new(hello)).encode(&mut frame);
         let Ok(ToStarter::Hello(hello)) = ToStarter::decode(frame[4], &frame[5..]) else {
             panic!("no hello")
         };
-        (frame, *hello)
+        *hello
     }
 
     /// Whether `bytes` contains these entries encoded as a list.
@@ -227,8 +224,7 @@ mod tests {
         hello.broadcast_dir = Some(b"/s/bcast".to_vec());
         let all =
             [&stored[..], &["DC_JOB_NAME=sample", "DC_SUBTASKS_TOTAL=3", "DC_BCAST_DIR=/s/bcast"]].concat();
-        let (frame, received) = round_trip(hello.clone());
-        assert!(contains_encoded_list(&frame, &all));
+        let received = round_trip(hello.clone());
         assert_eq!(received, hello);
         assert_eq!(received.rank_environment(), all.iter().map(|var| var.as_bytes()).collect::<Vec<_>>());
     }
@@ -241,7 +237,9 @@ mod tests {
         assert_eq!(job.encode_with_headroom(0), record().encode_with_headroom(0));
         job.env.push(b"DC_BCAST_DIR=/mine".to_vec());
         let hello = |job| StarterHello::from_record(job, Path::new("/s"), &RunInputs::default());
-        assert_eq!(round_trip(hello(&job)).1, hello(&record()));
+        let (received, plain) = (round_trip(hello(&job)), hello(&record()));
+        assert_eq!(received.rank_environment(), plain.rank_environment());
+        assert_eq!((received.options, received.broadcast_dir), (plain.options, None));
     }
 
     #[test]

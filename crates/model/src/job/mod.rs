@@ -38,7 +38,6 @@ pub use hello::OPENMP_VARIABLES;
 pub use identity::{ContentHash, FileIdentity};
 pub use inputs::{GangLauncher, RunInputs};
 pub use items::ItemOptions;
-pub(crate) use node_options::take_broadcast_dir;
 pub use node_options::{NodeMpiHint, NodeOptions, OutputOpenMode};
 pub use options::{
     FailurePolicy, JobOptions, MergeKind, MergeTarget, RetryGrowth, TABLE_RESULT_BYTES_MAX, TimeLimitWarning,

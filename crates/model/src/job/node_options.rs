@@ -1,9 +1,12 @@
 //! The options that a job's nodes obey, and their encoding. Job records and a starter's first message carry them as
-//! entries of the environment; only this module knows that. The names are reserved: a user's variable of such a name is
+//! entries of an environment; only this module knows that. The names are reserved: a user's variable of such a name is
 //! left out.
 
 use super::{ContainerOptions, RestartFileOptions};
 use crate::cluster::files::{self, JobFile};
+use crate::layout;
+use crate::stored::StoredFormat;
+use crate::wire::fields::sent_as_stored;
 use std::borrow::Cow;
 
 const COMPAT_ENV_PREFIX: &str = "DC_COMPAT_ENV=";
@@ -225,7 +228,7 @@ impl NodeOptions {
         entries
     }
 
-    /// The environment as a starter's first message carries it.
+    /// The environment that all ranks get.
     pub(crate) fn env_for_hello<'a>(
         &self,
         env: &'a [Vec<u8>],
@@ -241,11 +244,11 @@ impl NodeOptions {
     }
 }
 
-/// Removes the directory of broadcast files from the decoded environment of a starter's first message.
-pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
-    let entries = env.extract_if(.., |entry| entry.starts_with(BROADCAST_DIR_ENV_PREFIX.as_bytes()));
-    entries.last().map(|mut entry| entry.split_off(BROADCAST_DIR_ENV_PREFIX.len()))
-}
+struct EntriesLayout;
+layout!(EntriesLayout: NodeOptions, 4,
+    |options, w| StoredFormat::put(&Vec::from_iter(options.env_entries().map(Cow::into_owned)), w),
+    |r| Ok(NodeOptions::extract_from_env(&mut StoredFormat::get(r)?)));
+sent_as_stored!(NodeOptions as EntriesLayout);
 
 fn is_reserved_env_entry(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")

@@ -1,17 +1,19 @@
 //! The source of the ranks' standard input.
 
 use crate::SubtaskId;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum StdinSource {
     /// Empty input.
     #[default]
     Null,
     /// The file named by this pattern, opened for each attempt.
-    File(Vec<u8>),
+    File(#[serde(with = "serde_bytes")] Vec<u8>),
     /// This file from an offset on, opened for each attempt.
     FileAt {
         /// The file, absolute.
+        #[serde(with = "serde_bytes")]
         path: Vec<u8>,
         /// The offset to start reading at, in bytes.
         offset: u64,

@@ -2,9 +2,11 @@
 //! caches and NUMA domains.
 
 use crate::CpuSet;
+use crate::wire::fields::Text;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// A core that this process may use, in hwloc's logical order.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CpuCore {
     /// hwloc's logical index on the whole machine; shown beside the OS's CPU numbers.
     pub logical: u32,
@@ -17,7 +19,7 @@ pub struct CpuCore {
 }
 
 /// A NUMA domain with allowed cores.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NumaDomain {
     pub os_index: u32,
     /// The domain's memory, in bytes.
@@ -25,13 +27,35 @@ pub struct NumaDomain {
 }
 
 /// The part of a node's topology that this process may use.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Topology {
+    #[serde(with = "Text::<255>")]
     pub host: String,
     /// Allowed cores in logical order; never empty.
     pub cores: Vec<CpuCore>,
     /// The NUMA domains that have allowed cores.
     pub numa: Vec<NumaDomain>,
+}
+
+/// Upper bound of the cores of a node.
+const NODE_CORES_MAX: usize = 1 << 14;
+
+impl Serialize for Topology {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Topology {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let topology = Self::deserialize(deserializer)?;
+        let is_valid = |core: &CpuCore| (core.numa as usize) < topology.numa.len() && !core.cpus.is_empty();
+        if (1..=NODE_CORES_MAX).contains(&topology.cores.len()) && topology.cores.iter().all(is_valid) {
+            return Ok(topology);
+        }
+        Err(serde::de::Error::custom("an invalid topology"))
+    }
 }
 
 impl Topology {

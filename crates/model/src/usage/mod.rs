@@ -5,9 +5,10 @@ mod series;
 pub use series::{SERIES_POINTS_MAX, UsageSeries};
 
 use crate::{Attempt, SubtaskId};
+use serde::{Deserialize, Serialize};
 
 /// What processes have used since their start.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct UsageTotals {
     pub cpu_us: u64,
     /// Bytes of read and write calls, also those that a cache or a pipe served, as in Slurm.
@@ -56,7 +57,7 @@ impl UsageTotals {
 }
 
 /// What processes use at one time. Rates are means over an interval that ends then.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct CurrentUsage {
     /// Busy cores and GPUs, in thousandths.
     pub cores_milli: u64,
@@ -111,7 +112,7 @@ impl CurrentUsage {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Usage {
     pub totals: UsageTotals,
     /// All 0 while nothing runs, and before the first sample.
@@ -126,7 +127,7 @@ impl Usage {
 }
 
 /// One measurement by a starter.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct UsageSample {
     /// The script or array task that was measured; `None` for all ranks that the starter has run.
     pub script: Option<(SubtaskId, Attempt)>,

@@ -2,9 +2,10 @@
 //! gets those of all nodes.
 
 use crate::Attempt;
+use serde::{Deserialize, Serialize};
 
 /// Identifies a fence: an exchange between the nodes of a gang.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct MpiFenceId {
     /// The gang's attempt.
     pub attempt: Attempt,
@@ -15,11 +16,12 @@ pub struct MpiFenceId {
 }
 
 /// One node's contribution to a fence, or the reply: all contributions, or a chunk of them.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MpiFence {
     pub id: MpiFenceId,
     /// How many nodes take part.
     pub nodes: u32,
+    #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
     /// In a chunk: how many bytes of the reply precede it, and how many follow.
     pub bytes_before: u32,

@@ -1,6 +1,10 @@
 //! Framing: splits a byte stream into messages.
 
-use crate::codec::{ByteWriter, DecodeError};
+use super::encoding::{decode_body, encode};
+use crate::PROTOCOL;
+use crate::codec::{ByteReader, ByteWriter, DecodeError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// The longest frame accepted, in bytes: room for the largest argument list and environment that Linux takes.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
@@ -63,4 +67,37 @@ pub fn write_frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut ByteWrite
     let len = out.len() - start - 4;
     assert!(len <= FRAME_BYTES_MAX, "a frame of {len} bytes");
     out[start..start + 4].copy_from_slice(&(len as u32).to_le_bytes());
+}
+
+/// The kinds of the first message each way. Its body begins with the sender's protocol, which never changes its place. That
+/// is written twice, because 1.0.0 expects a range, and can then name the cause of its refusal.
+const GREETING_KINDS: [u8; 4] = [HELLO_KIND, OPEN_KIND, READY_KIND, STATE_KIND];
+pub(super) const HELLO_KIND: u8 = 0x01;
+pub(super) const OPEN_KIND: u8 = 0x20;
+pub(super) const READY_KIND: u8 = 0x41;
+pub(super) const STATE_KIND: u8 = 0x60;
+/// The kinds of all other messages to a starter, and from it.
+pub(super) const ORDER_KIND: u8 = 0x02;
+pub(super) const REPORT_KIND: u8 = 0x42;
+
+pub(super) fn write_message(out: &mut Vec<u8>, kind: u8, message: &impl Serialize) {
+    write_frame(out, kind, |w| {
+        if GREETING_KINDS.contains(&kind) {
+            w.u16(PROTOCOL);
+            w.u16(PROTOCOL);
+        }
+        encode(message, &mut w.bytes);
+    });
+}
+
+pub(super) fn read_message<T: DeserializeOwned>(
+    kind: u8,
+    body: &[u8],
+    kind_of: fn(&T) -> u8,
+) -> Result<T, DecodeError> {
+    let mut body = ByteReader::new(body);
+    if GREETING_KINDS.contains(&kind) && [body.u16()?, body.u16()?] != [PROTOCOL; 2] {
+        return Err(DecodeError::Unknown("version"));
+    }
+    decode_body(kind, body.rest(), kind_of)
 }

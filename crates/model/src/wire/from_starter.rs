@@ -1,14 +1,15 @@
 //! Messages from a starter.
 
-use super::{
-    MpiFence, NodeStacks, OutputPosition, SilenceReport, StarterState, WatchedRanks, WireFormat, write_frame,
-};
-use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout};
+use super::fields::checked;
+use super::frames::{READY_KIND, REPORT_KIND, STATE_KIND, read_message, write_message};
+use super::{MpiFence, NodeStacks, OutputPosition, SilenceReport, StarterState, WatchedRanks};
+use crate::codec::{ByteReader, ByteWriter, DecodeError};
 use crate::usage::{UsageSample, UsageTotals};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct AttemptUsage {
     pub cpu_us: u64,
     /// The most memory that these processes were seen to hold together, and at least the peak of the largest.
@@ -29,7 +30,7 @@ pub struct AttemptUsage {
 }
 
 /// What an attempt has left behind, which a second run of its program would repeat or destroy.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub enum FileFootprint {
     /// The attempt has written files, or that is unknown.
     #[default]
@@ -47,16 +48,16 @@ pub enum FileFootprint {
 impl AttemptUsage {
     /// Encodes the usage, which must come last in a message.
     pub fn encode(self, w: &mut ByteWriter) {
-        WireFormat::put(&self, w);
+        super::encoding::encode(&self, &mut w.bytes);
     }
 
     pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        WireFormat::get(r)
+        super::encoding::decode(&mut r.raw(r.rest().len())?)
     }
 }
 
 /// How far a running rank of an MPI job has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RankWork {
     pub rank: Rank,
     /// The time of the measurement, by the node's own clock.
@@ -69,7 +70,7 @@ pub struct RankWork {
     pub saved_step: Option<u64>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FromStarter {
     Ready {
         pid: u32,
@@ -132,6 +133,7 @@ pub enum FromStarter {
     Fence(MpiFence),
     /// The starter's processes are all in this control group, which is to be removed after the starter's end.
     CgroupCreated {
+        #[serde(with = "serde_bytes")]
         dir: Vec<u8>,
     },
     /// One line for the user, such as a skipped checkpoint or a policy that could not be set.
@@ -187,12 +189,13 @@ pub enum FromStarter {
         now_ns: u64,
     },
     /// From a serving starter: the first message on a control connection.
-    State(Box<StarterState>),
+    State(#[serde(deserialize_with = "valid_state")] Box<StarterState>),
     /// A report that the starter keeps until it is acknowledged.
     Numbered {
         /// The report's sequence number, from 1.
         seq: u64,
         /// Started, Ended, BindingChanged, CgroupCreated or Notice.
+        #[serde(deserialize_with = "numbered_report")]
         report: Box<FromStarter>,
     },
     /// From a serving starter: the first message on an output connection, with the offset at which the frames
@@ -202,6 +205,21 @@ pub enum FromStarter {
     Refused {
         text: String,
     },
+}
+
+fn numbered_report<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<FromStarter>, D::Error> {
+    use FromStarter::{BindingChanged, CgroupCreated, Ended, Notice, Started};
+    let is_numbered = |report: &_| {
+        matches!(
+            report,
+            Started { .. } | Ended { .. } | BindingChanged { .. } | Notice { .. } | CgroupCreated { .. }
+        )
+    };
+    checked(deserializer, is_numbered).map(Box::new)
+}
+
+fn valid_state<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<StarterState>, D::Error> {
+    checked(deserializer, |state: &StarterState| state.acked_seq < state.next_seq).map(Box::new)
 }
 
 impl FromStarter {
@@ -216,7 +234,15 @@ impl FromStarter {
 
     /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_frame(out, WireFormat::tag(self), |w| WireFormat::put_fields(self, w));
+        write_message(out, self.kind(), self);
+    }
+
+    fn kind(&self) -> u8 {
+        match self {
+            Self::Ready { .. } => READY_KIND,
+            Self::State(_) => STATE_KIND,
+            _ => REPORT_KIND,
+        }
     }
 
     /// Reads one frame.
@@ -224,6 +250,6 @@ impl FromStarter {
     /// # Errors
     /// The frame is not one of these messages, or has an incompatible version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        WireFormat::get_fields(kind, &mut ByteReader::new(body))
+        read_message(kind, body, Self::kind)
     }
 }

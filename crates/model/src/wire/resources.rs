@@ -1,10 +1,11 @@
 //! The resources of a rank besides its CPUs, and the limits that its host enforces.
 
 use crate::{CpuSet, GresDevice, JobUuid};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The resources of one launch.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LaunchResources {
     /// The CPUs that a rank without a binding may use; empty: all.
     pub allowed_cpus: CpuSet,
@@ -15,13 +16,13 @@ pub struct LaunchResources {
 }
 
 /// The resource limits enforced through control groups.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct EnforcedLimits {
     pub cores: bool,
     pub memory: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct HostGpu {
     /// The GPU's id in the variable that selects GPUs: a UUID, else a number. Empty for a GPU that has vanished.
     pub id: String,
@@ -30,7 +31,7 @@ pub struct HostGpu {
 }
 
 /// Further properties of a GPU.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct HostGpuDetails {
     /// The card's position on the bus; `None` if an outer job has numbered it.
     pub number: Option<u32>,
@@ -39,7 +40,7 @@ pub struct HostGpuDetails {
 }
 
 /// The memory that a script, or a task of an array, shares with its steps on one node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScriptMemory {
     pub script: JobUuid,
     /// For an array's task, see [`ScriptMemory::task_key`].
@@ -65,7 +66,7 @@ impl HostGpu {
 }
 
 /// Properties of a starter's host, as detected by dcd or dcrun.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct StarterHost {
     pub enforced: EnforcedLimits,
     /// For a step of a script, the memory of all its ranks on this host together; 0: no limit.
@@ -90,6 +91,7 @@ pub struct StarterHost {
     /// The number of tasks of an array with a throttle; else 0.
     pub throttled_tasks: u32,
     /// The node's `container` in dc.toml; empty: any runtime that it has.
+    #[serde(with = "serde_bytes")]
     pub container_runtime: Vec<u8>,
     /// How often the starter looks for signs of life; 0 if nobody reads [`super::FromStarter::Silences`].
     pub silence_look_ms: u32,

@@ -2,9 +2,10 @@
 //! its reports are acknowledged, and until when its ranks may run.
 
 use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId};
+use serde::{Deserialize, Serialize};
 
 /// The purpose of a connection to a serving starter, sent as its first message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StarterConnectionKind {
     /// Commands and reports. Replaces the previous control connection.
     Control,
@@ -25,7 +26,7 @@ pub enum StarterConnectionKind {
 }
 
 /// A position in a starter's output.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OutputPosition {
     pub starter_incarnation: u64,
     /// Byte offset in this starter's output stream.
@@ -33,7 +34,7 @@ pub struct OutputPosition {
 }
 
 /// The phase of an attempt.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum StarterAttemptPhase {
     /// The attempt has not reached exec.
@@ -45,7 +46,7 @@ pub enum StarterAttemptPhase {
 }
 
 /// An attempt that runs, or whose end is not acknowledged.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StarterAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
@@ -60,7 +61,7 @@ pub struct StarterAttempt {
 
 /// A starter's state, the first message on every control connection. Unacknowledged reports are then
 /// repeated.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StarterState {
     /// Identifies the starter: a random number, drawn at its start.
     pub starter_incarnation: u64,
@@ -79,9 +80,4 @@ pub struct StarterState {
     pub is_script: bool,
     /// The job is a step of srun or mpirun.
     pub is_step: bool,
-}
-
-impl StarterState {
-    /// The message kind of a state frame.
-    pub const KIND: u8 = 0x60;
 }

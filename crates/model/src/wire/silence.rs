@@ -1,16 +1,17 @@
 //! The messages by which a hung job is noticed (docs/design/silence-states.md).
 
 use crate::{Attempt, Rank, SubtaskId};
+use serde::{Deserialize, Serialize};
 
 /// The ranks of one starter that live or hang together.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct WatchedRanks {
     /// A script, an array task or an independent subtask; `None` stands for the ranks of a gang.
     pub subtask: Option<SubtaskId>,
     pub attempt: Attempt,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WatchedState {
     Running,
     /// A signal has stopped all the processes.
@@ -18,7 +19,7 @@ pub enum WatchedState {
     Ended,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SilenceReport {
     pub ranks: WatchedRanks,
     pub state: WatchedState,
@@ -26,7 +27,7 @@ pub struct SilenceReport {
     pub silent_ms: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SilenceOrder {
     /// The starter passes this line on to the user. A detached job gets it in the file of its standard error.
     Say {
@@ -39,7 +40,7 @@ pub enum SilenceOrder {
 }
 
 /// The starter saves the stacks and kills the ranks, unless they have lived since their stacks were taken.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StallOrder {
     /// The subtask that fails.
     pub subtask: SubtaskId,
@@ -54,7 +55,7 @@ pub struct StallOrder {
 }
 
 /// The stacks of one starter's processes.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct NodeStacks {
     pub stacks: Vec<SharedStack>,
     /// Why stacks are missing; empty if none is.
@@ -62,7 +63,7 @@ pub struct NodeStacks {
 }
 
 /// A stack, and the processes that have a thread with it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SharedStack {
     pub program: String,
     pub is_main: bool,
@@ -73,7 +74,7 @@ pub struct SharedStack {
     pub processes: Vec<StackProcess>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StackProcess {
     pub rank: Rank,
     pub subtask: SubtaskId,

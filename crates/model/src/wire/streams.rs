@@ -1,22 +1,23 @@
 //! The sources and targets of the ranks' standard streams, as sent to the starter.
 
 use crate::job::StdinSource;
+use serde::{Deserialize, Serialize};
 
 /// The target of an output stream of the ranks.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum OutputSink {
     /// To dcrun, which displays it.
     #[default]
     Dcrun,
     Null,
     /// Into the file named by this pattern ([`crate::syntax::pattern::FilePattern`]), relative to the ranks' directory.
-    File(Vec<u8>),
+    File(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The output becomes the subtask's result.
     Result,
 }
 
 /// Where the ranks' three standard streams go and come from, and their options.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StreamPlan {
     pub stdout: OutputSink,
     /// Standard error. If it names the same file as standard output, both share one open file.
@@ -36,13 +37,15 @@ pub struct StreamPlan {
     /// [`super::ToStarter::OutputSince`] gives that of the start.
     pub since_ns: u64,
     /// The job's name, for patterns.
+    #[serde(with = "serde_bytes")]
     pub name: Vec<u8>,
     /// The user's name, for patterns.
+    #[serde(with = "serde_bytes")]
     pub user: Vec<u8>,
 }
 
 /// Whether more input follows a chunk of standard input.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum InputContinuation {
     /// More input follows on request.

@@ -1,30 +1,39 @@
 //! Messages to a starter: the job, launches, stops.
 
+use super::frames::{HELLO_KIND, OPEN_KIND, ORDER_KIND, read_message, write_message};
 use super::{
     InputContinuation, LaunchResources, MpiFence, MpiFenceId, SilenceOrder, StarterConnectionKind,
-    StarterHost, StarterPlacement, StreamPlan, WatchedRanks, WireFormat, write_frame,
+    StarterHost, StarterPlacement, StreamPlan, WatchedRanks,
 };
-use crate::codec::{ByteReader, DecodeError, EnumLayout};
+use crate::codec::DecodeError;
 use crate::job::NodeOptions;
 use crate::lease::LeaseTerms;
+use crate::wire::fields::AsStored;
 use crate::{Attempt, CpuSet, GridBlock, JobUuid, MpiFamily, ProcessLimits, Rank, Restart, SubtaskId};
+use serde::{Deserialize, Serialize};
 
 /// The first message to a starter: the job's description, sent once.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StarterHello {
     pub job: JobUuid,
     /// The job's spool directory, absolute.
+    #[serde(with = "serde_bytes")]
     pub spool: Vec<u8>,
     /// The ranks' working directory, absolute.
+    #[serde(with = "serde_bytes")]
     pub cwd: Vec<u8>,
     /// The kernel's file, absolute.
+    #[serde(with = "serde_bytes")]
     pub program: Vec<u8>,
     /// The kernel's argv, from argv[0] on.
+    #[serde(with = "AsStored")]
     pub argv: Vec<Vec<u8>>,
     /// Each entry is `NAME=value`. Ranks get [`StarterHello::variables`], and their subtask's.
+    #[serde(with = "AsStored")]
     pub env: Vec<Vec<u8>>,
     pub options: NodeOptions,
     /// The directory with the files of [`NodeOptions::broadcast`] on this host, absolute.
+    #[serde(with = "serde_bytes")]
     pub broadcast_dir: Option<Vec<u8>>,
     /// The job's number of ranks.
     pub ranks: u32,
@@ -42,7 +51,7 @@ pub struct StarterHello {
 }
 
 /// How a rank's OpenMP runtime is configured for its CPUs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum OpenMpSetup {
     /// Sets nothing: the user's own settings apply.
@@ -54,7 +63,7 @@ pub enum OpenMpSetup {
 }
 
 /// One attempt to be launched.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AttemptLaunch {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
@@ -69,6 +78,7 @@ pub struct AttemptLaunch {
     pub cells: u64,
     pub block: Option<GridBlock>,
     /// Arguments after the kernel's own.
+    #[serde(with = "AsStored")]
     pub args: Vec<Vec<u8>>,
     /// Resume only from checkpoints older than this one (two restarts from it failed).
     pub resume_before: Option<Restart>,
@@ -87,10 +97,11 @@ impl AttemptLaunch {
 }
 
 /// A gang to be launched: all of its ranks, or none.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GangLaunch {
     pub family: MpiFamily,
     /// The launcher's file, absolute. Without a launcher: the libpmix of the ranks' MPI, or empty.
+    #[serde(with = "serde_bytes")]
     pub launcher: Vec<u8>,
     /// Time within which all ranks must have started, in ms.
     pub timeout_ms: u64,
@@ -103,7 +114,7 @@ pub struct GangLaunch {
 }
 
 /// The present settings of a running script or task. An order can be repeated.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TaskOrder {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
@@ -118,7 +129,7 @@ pub struct TaskOrder {
 /// otherwise lets it run on.
 pub const KILL_IF_NOTHING_WRITTEN: u8 = u8::MAX;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ToStarter {
     Hello(Box<StarterHello>),
     Launch(Box<AttemptLaunch>),
@@ -143,6 +154,7 @@ pub enum ToStarter {
         /// The requested offset. A chunk for another offset is dropped, so that no input is delivered twice.
         at: u64,
         /// At most [`INPUT_BYTES_MAX`] bytes.
+        #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
         then: InputContinuation,
     },
@@ -152,6 +164,7 @@ pub enum ToStarter {
         /// The index of the first name.
         first: u32,
         /// The nodes' names in the cluster.
+        #[serde(with = "AsStored")]
         names: Vec<Vec<u8>>,
     },
     /// Sends this signal to every running attempt, or to one subtask's. It does not count as a stop by dc:
@@ -252,7 +265,15 @@ impl StarterHello {
 impl ToStarter {
     /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        write_frame(out, WireFormat::tag(self), |w| WireFormat::put_fields(self, w));
+        write_message(out, self.kind(), self);
+    }
+
+    fn kind(&self) -> u8 {
+        match self {
+            Self::Hello(_) => HELLO_KIND,
+            Self::Open(_) => OPEN_KIND,
+            _ => ORDER_KIND,
+        }
     }
 
     /// Reads one frame.
@@ -260,6 +281,6 @@ impl ToStarter {
     /// # Errors
     /// The frame is not one of these messages, or has an incompatible version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        WireFormat::get_fields(kind, &mut ByteReader::new(body))
+        read_message(kind, body, Self::kind)
     }
 }

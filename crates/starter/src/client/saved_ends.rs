@@ -1,8 +1,11 @@
 //! The file in which a starter saves the unacknowledged end reports of scripts, so that they survive its death and a
-//! reboot. docs/design/node-states.md has the format.
+//! reboot. It has a frame for each, with the layout of [`SavedEnd`].
 
 use super::NodeJobDir;
-use dc_model::wire::{FrameBuffer, FromStarter};
+use dc_model::codec::{ByteFormat, ByteLayout};
+use dc_model::stored::StoredFormat;
+use dc_model::wire::{AttemptUsage, FileFootprint, FrameBuffer, FromStarter, write_frame};
+use dc_model::{Attempt, Outcome, Restart, ResultMeta, SubtaskId};
 use dc_sys::files::{FileError, OpenDir};
 use std::io::Read;
 use std::path::Path;
@@ -11,10 +14,99 @@ pub const END_REPORTS_FILE: &str = "ends";
 /// Maximum number of bytes read from the file of saved end reports: enough for all reports that a starter keeps.
 const END_REPORTS_FILE_BYTES_MAX: u64 = 8 << 20;
 
+const FRAME_KIND: u8 = 0x43;
+
+/// The fields of [`FromStarter::Ended`].
+struct SavedEnd {
+    subtask: SubtaskId,
+    attempt: Attempt,
+    outcome: Outcome,
+    ran_ns: u64,
+    stopped: bool,
+    checkpoint: Option<Restart>,
+    progress_cells: u64,
+    result: Option<ResultMeta>,
+    oom_seen: bool,
+    usage: AttemptUsage,
+}
+
+struct EndsFormat;
+impl ByteFormat for EndsFormat {}
+
+dc_model::layouts! { EndsFormat;
+    struct SavedEnd { subtask, attempt, outcome, ran_ns, stopped, checkpoint, progress_cells, result, oom_seen, usage }
+    enum Outcome: u8, "outcome" {
+        1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
+    }
+    struct ResultMeta { len, crc }
+    struct AttemptUsage {
+        ; cpu_us | peak_bytes | checkpointed_ns, age_ns | paused_ns, worked_ns, footprint, measured: StoredFormat
+    }
+    enum FileFootprint: u8, "footprint" { 0 => MayHaveWritten, 1 => NoFiles, 2 => UsesCheckpoints, 4 => OnlyOutput }
+}
+
+/// Appends the frame of an end report.
+pub fn encode(report: &FromStarter, out: &mut Vec<u8>) {
+    if let FromStarter::Ended {
+        subtask,
+        attempt,
+        outcome,
+        ran_ns,
+        stopped,
+        checkpoint,
+        progress_cells,
+        result,
+        oom_seen,
+        usage,
+    } = *report
+    {
+        let end = SavedEnd {
+            subtask,
+            attempt,
+            outcome,
+            ran_ns,
+            stopped,
+            checkpoint,
+            progress_cells,
+            result,
+            oom_seen,
+            usage,
+        };
+        write_frame(out, FRAME_KIND, |w| EndsFormat::put(&end, w));
+    }
+}
+
+fn decode(body: &[u8]) -> Option<FromStarter> {
+    let SavedEnd {
+        subtask,
+        attempt,
+        outcome,
+        ran_ns,
+        stopped,
+        checkpoint,
+        progress_cells,
+        result,
+        oom_seen,
+        usage,
+    } = EndsFormat::from_bytes(body).ok()?;
+    Some(FromStarter::Ended {
+        subtask,
+        attempt,
+        outcome,
+        ran_ns,
+        stopped,
+        checkpoint,
+        progress_cells,
+        result,
+        oom_seen,
+        usage,
+    })
+}
+
 /// Durably replaces the file of saved end reports.
 pub fn save(dir: &Path, ends: impl Iterator<Item = FromStarter>) -> Result<(), FileError> {
     let mut bytes = Vec::new();
-    ends.for_each(|end| end.encode(&mut bytes));
+    ends.for_each(|end| encode(&end, &mut bytes));
     OpenDir::open(dir)?.replace(END_REPORTS_FILE, |file| file.write_all(&bytes))
 }
 
@@ -30,10 +122,29 @@ pub fn load(job_dir: &NodeJobDir) -> Vec<FromStarter> {
     // After an error, the complete frames before it count.
     let _ = file.take(END_REPORTS_FILE_BYTES_MAX).read_to_end(&mut bytes);
     frames.push(&bytes);
-    while let Ok(Some((kind, body))) = frames.next_frame()
-        && let Ok(end @ FromStarter::Ended { .. }) = FromStarter::decode(kind, body)
+    while let Ok(Some((FRAME_KIND, body))) = frames.next_frame()
+        && let Some(end) = decode(body)
     {
         ends.push(end.with_added_age(age.as_nanos() as u64));
     }
     ends
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_end_of_the_first_release_keeps_its_bytes() {
+        let stored = "4f00000043040000000200000001010c00000000000000000102000000050000000000000008000000000000000120030000\
+                      00000000efbeadde01010000000000000002000000000000000300000000000000";
+        let stored = data_encoding::HEXLOWER.decode(stored.as_bytes()).unwrap();
+        let end = decode(&stored[5..]).unwrap();
+        assert!(
+            matches!(end, FromStarter::Ended { subtask: SubtaskId(4), outcome: Outcome::Exited(1), usage, .. } if usage.checkpointed_ns == 3)
+        );
+        let mut again = Vec::new();
+        encode(&end, &mut again);
+        assert_eq!(again, stored);
+    }
 }

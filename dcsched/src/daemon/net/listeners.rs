@@ -30,7 +30,7 @@ const IDLE_TIMEOUT_NS: u64 = 24 * 3600 * 1_000_000_000;
 /// Returns a one-line error if the tables of message kinds contradict each other, which is a bug.
 pub fn build_frame_rules() -> Result<FrameRules, String> {
     let of = |table: &[MessageKindSpec], from: FrameSenderSet| {
-        let rule = move |kind: &MessageKindSpec| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 };
+        let rule = move |kind: &MessageKindSpec| FrameRule { kind: kind.0, from, body_bytes_max: kind.1 };
         table.iter().map(rule).collect::<Vec<_>>()
     };
     let nodes = of(FROM_NODE_KINDS, FrameSenderSet::new(&[FrameSender::Node, FrameSender::Local]));

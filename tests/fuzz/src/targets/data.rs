@@ -9,17 +9,17 @@ use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 pub fn run(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
     let is_within = |table: &[dc_model::cluster::MessageKindSpec]| {
-        table.iter().any(|row| row.0 == *kind && body.len() <= row.2)
+        table.iter().any(|row| row.0 == *kind && body.len() <= row.1)
     };
     if is_within(DATA_REQUEST_KINDS)
         && let Ok(message) = DataRequest::decode(*kind, body)
     {
-        assert!(message.kind() == *kind && body.starts_with(&message.body()), "{message:?}");
+        assert_eq!(DataRequest::decode(*kind, &message.body()), Ok(message));
     }
     if is_within(DATA_REPLY_KINDS)
         && let Ok(message) = DataReply::decode(*kind, body)
     {
-        assert!(message.kind() == *kind && body.starts_with(&message.body()), "{message:?}");
+        assert_eq!(DataReply::decode(*kind, &message.body()), Ok(message));
     }
     if let Some(list) = std::str::from_utf8(data).ok().and_then(files::parse_file_list) {
         assert_eq!(files::format_file_list(&list).as_bytes(), data);

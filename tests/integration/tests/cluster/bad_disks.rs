@@ -247,8 +247,11 @@ fn cached_files_of_bcast_make_room_on_a_full_disk() {
 #[test]
 fn a_job_whose_file_of_bcast_fits_on_no_sound_node_fails() {
     let Some(cluster) = start("a file that is too large", 1, "") else { return };
-    // A node's cache takes the file, and leaves no room for the job's copy.
-    write(&cluster, "data", &"x".repeat(14 << 20));
+    // A node's cache takes the file, and its spool does not.
+    for node in NODES {
+        on_node(&cluster, node, "mkdir -p jobs; mount -t tmpfs -o size=4m,mode=700 none jobs");
+    }
+    write(&cluster, "data", &"x".repeat(8 << 20));
     cluster.command(0, "dcrun").args("--detach -i none --bcast data true").run().assert_status(0);
     cluster.command(0, "dcctl").args("wait 1").run().assert_status(125);
     cluster.wait_until_up(&NODES);

@@ -2,6 +2,7 @@
 
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{PtySession, TestCommand, built_path, until};
+use dc_model::cluster::ToClient;
 use serde_json::Value;
 use std::fs;
 use std::io::{self, Read, Write};
@@ -286,7 +287,6 @@ fn array_tasks_obey_throttle_and_are_cancelled_singly() {
 
 /// Forwards a connection to the scheduler. If `loses`, closes it instead of delivering the reply to a submission.
 fn forward(socket: &std::path::Path, mut client: &UnixStream, loses: bool) {
-    const ACCEPTED: u8 = 0x60;
     let mut scheduler = &UnixStream::connect(socket).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(move || io::copy(&mut client, &mut scheduler));
@@ -295,10 +295,12 @@ fn forward(socket: &std::path::Path, mut client: &UnixStream, loses: bool) {
             scheduler.read_exact(&mut length).unwrap();
             let mut frame = vec![0; u32::from_le_bytes(length) as usize];
             scheduler.read_exact(&mut frame).unwrap();
-            if frame[0] != ACCEPTED || !loses {
+            let is_accepted =
+                matches!(ToClient::decode(frame[0], &frame[1..]), Ok(ToClient::Accepted { .. }));
+            if !is_accepted || !loses {
                 client.write_all(&[&length[..], &frame].concat()).unwrap();
             }
-            if frame[0] == ACCEPTED {
+            if is_accepted {
                 break;
             }
         }

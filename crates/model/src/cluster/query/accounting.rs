@@ -2,6 +2,8 @@
 
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, TruncatedText};
 use crate::usage::UsageTotals;
+use crate::wire::fields::{ListedJobs, Texts};
+use serde::{Deserialize, Serialize};
 
 /// The maximum length of a text field of an accounting row, in bytes.
 pub const ROW_TEXT_BYTES_MAX: usize = 1024;
@@ -88,6 +90,19 @@ pub trait AccountingRow: Default {
     }
 }
 
+/// A row in a message.
+pub(crate) struct RowLayout;
+crate::layout!([R: AccountingRow] RowLayout: R, 2,
+|row, w| {
+    row.put_original_fields(w);
+    row.put_added_fields(w);
+},
+|r| {
+    let mut row = R::get_original_fields(r)?;
+    row.get_added_fields(r)?;
+    Ok(row)
+});
+
 macro_rules! row {
     ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; }) => {
         $crate::cluster::query::accounting::row! {
@@ -102,6 +117,8 @@ macro_rules! row {
             $(pub $number: u64,)+
             $(pub $text: String,)+
         }
+
+        $crate::wire::fields::sent_as_stored!($name as $crate::cluster::query::accounting::RowLayout);
 
         impl AccountingRow for $name {
             const NUMBER_FIELDS: &[&str] = &[$(stringify!($number)),+];
@@ -237,25 +254,34 @@ row! {
 }
 
 /// Selects jobs from the accounting database. An empty list accepts every value.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct AccountingQuery {
     /// Selects these jobs and their steps.
+    #[serde(deserialize_with = "ListedJobs::deserialize")]
     pub ids: Vec<u64>,
+    #[serde(deserialize_with = "ListedJobs::deserialize")]
     pub uids: Vec<u64>,
+    #[serde(with = "Texts::<ROW_TEXT_BYTES_MAX>")]
     pub names: Vec<String>,
+    #[serde(with = "Texts::<ROW_TEXT_BYTES_MAX>")]
     pub accounts: Vec<String>,
+    #[serde(with = "Texts::<ROW_TEXT_BYTES_MAX>")]
     pub queues: Vec<String>,
+    #[serde(with = "Texts::<ROW_TEXT_BYTES_MAX>")]
     pub states: Vec<String>,
     pub without_steps: bool,
     /// Lower bound on (`ended_ms`, `id`, `position`), the key by which replies are sorted.
     pub start_key: [u64; 3],
     /// Restricts rows of single array tasks to these `position`s.
+    #[serde(deserialize_with = "ListedJobs::deserialize")]
     pub positions: Vec<u64>,
     /// Upper time bound: listed jobs were submitted before this time; sums have the use before it.
     pub until_ms: u64,
     /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
+    #[serde(with = "Texts::<ROW_TEXT_BYTES_MAX>")]
     pub group_by: Vec<String>,
     /// Selects the tasks with these job numbers.
+    #[serde(deserialize_with = "ListedJobs::deserialize")]
     pub numbers: Vec<u64>,
     /// Lists each run of a job that ran more than once, in place of its totals.
     pub by_run: bool,

@@ -1,9 +1,8 @@
 //! Active alarms, as `dcctl alarms` lists them.
 
-use crate::layouts;
-use crate::wire::WireFormat;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct AlarmRow {
     pub condition: String,
     pub subject: String,
@@ -12,8 +11,4 @@ pub struct AlarmRow {
     pub text: String,
     /// Whether the site's alarm command has run for the start of this alarm, and that fact is on disk.
     pub is_reported: bool,
-}
-
-layouts! { WireFormat;
-    struct AlarmRow { condition, subject, since_ms, text, is_reported }
 }

@@ -1,10 +1,10 @@
 //! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)).
 
 use crate::cluster::{JobKind, ResourceRequest};
-use crate::codec::{BoundedList, LengthPrefixed, TruncatedText};
+use crate::codec::{BoundedList, TruncatedText};
 use crate::job::{Array, JobRecord, OutputTarget, StdinOption};
-use crate::layouts;
-use crate::wire::WireFormat;
+use crate::wire::fields::{ByLayout, CutText, Numbers};
+use serde::{Deserialize, Serialize};
 
 pub const NEVER_SATISFIED_REASON: &str = "DependencyNeverSatisfied";
 /// The reason of a job that has its nodes, and waits for their prologs.
@@ -15,11 +15,14 @@ pub const PREEMPTING_REASON_PREFIX: &str = "preempts ";
 pub const SUSPENDED_CAUSE: &str = "Suspended";
 
 /// Selects the jobs that are listed in detail. An empty list accepts every value.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobDetailFilter {
     /// Selects these jobs and, with `include_steps`, the jobs in their allocations.
+    #[serde(deserialize_with = "Numbers::deserialize")]
     pub ids: Vec<u64>,
+    #[serde(deserialize_with = "Numbers::deserialize")]
     pub uids: Vec<u32>,
+    #[serde(with = "ByLayout::<BoundedList<TruncatedText<4096>>>")]
     pub names: Vec<String>,
     pub include_ended: bool,
     /// Whether jobs in another job's allocation are included.
@@ -32,10 +35,11 @@ pub struct JobDetailFilter {
     pub include_held_nodes: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobDetail {
     pub id: u64,
     pub uid: u32,
+    #[serde(with = "CutText::<4096>")]
     pub name: String,
     /// The job's resource request, without inputs and state.
     pub resource_request: Box<ResourceRequest>,
@@ -67,15 +71,20 @@ impl JobDetail {
 }
 
 /// A job's program, working directory, task counts and stream files, taken from its job record.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobRecordDetail {
+    #[serde(with = "CutText::<4096>")]
     pub program: String,
+    #[serde(with = "CutText::<4096>")]
     pub cwd: String,
     /// The job's SLURM_NTASKS and SLURM_CPUS_PER_TASK, each 0 if unset; `None` once the job has ended.
     pub tasks: Option<(u32, u32)>,
     /// File name patterns of the streams; empty if a stream has no file.
+    #[serde(with = "CutText::<4096>")]
     pub stdin: String,
+    #[serde(with = "CutText::<4096>")]
     pub stdout: String,
+    #[serde(with = "CutText::<4096>")]
     pub stderr: String,
 }
 
@@ -109,7 +118,7 @@ impl JobRecordDetail {
 }
 
 /// The state of a job, or of tasks of an array.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobRunDetail {
     pub tasks: Option<Array>,
     pub state: super::job_state::JobState,
@@ -137,7 +146,7 @@ pub struct JobRunDetail {
 }
 
 /// What a running job or task holds on one node.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct HeldNode {
     pub name: String,
     /// Slurm's numbers of the CPUs: the node's cores in their order, or their threads at a site that counts those.
@@ -149,7 +158,7 @@ pub struct HeldNode {
 }
 
 /// A job's resources, summed over its nodes.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ResourceTotals {
     /// Cores, or hardware threads at a site that counts those.
     pub cpus: u32,
@@ -161,7 +170,7 @@ pub struct ResourceTotals {
     pub billing: Option<u64>,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ClusterInfo {
     pub name: String,
     /// How long an ended job is listed: Slurm's MinJobAge.
@@ -182,7 +191,7 @@ pub struct ClusterInfo {
 }
 
 /// The scheduler's settings that only `scontrol show config` shows.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SchedulerFacts {
     /// The user that dcsched runs as.
     pub uid: u32,
@@ -190,23 +199,4 @@ pub struct SchedulerFacts {
     pub grace_max_ms: u64,
     /// Whether any queue preempts another.
     pub has_preemption: bool,
-}
-
-type DetailText = TruncatedText<4096>;
-
-layouts! { WireFormat;
-    struct JobDetailFilter { ids, uids, names: BoundedList<DetailText>, include_ended, include_steps, include_files, first_id; include_held_nodes }
-    struct JobDetail {
-        id, uid, name: DetailText, resource_request: LengthPrefixed<WireFormat>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
-        runs,
-    }
-    struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
-    struct JobRunDetail {
-        tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held,
-        number, limit_ms, held_nodes,
-    }
-    struct HeldNode { name, cpu_ids, mem_bytes, devices }
-    struct ResourceTotals { cpus, tasks, mem_bytes, gres, billing }
-    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms, refuses_mpi_gather, scheduler }
-    struct SchedulerFacts { uid, grace_max_ms, has_preemption }
 }

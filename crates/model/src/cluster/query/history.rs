@@ -1,12 +1,11 @@
 //! The usage of running jobs and of nodes, and the history of one job.
 
 use super::accounting::AccountingEntry;
+use crate::JobId;
 use crate::cluster::{ResourceRequest, RunId};
-use crate::codec::{LengthPrefixed, TruncatedText};
-use crate::stored::StoredFormat;
 use crate::usage::{CurrentUsage, Usage, UsageSeries};
-use crate::wire::WireFormat;
-use crate::{JobId, layouts};
+use crate::wire::fields::{CutText, Numbers};
+use serde::{Deserialize, Serialize};
 
 impl RunId {
     /// The `position` of its accounting entry.
@@ -22,9 +21,10 @@ impl RunId {
 }
 
 /// Selects running jobs whose usage is listed.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobUsageFilter {
     /// Selects these jobs; empty: all.
+    #[serde(deserialize_with = "Numbers::deserialize")]
     pub ids: Vec<u64>,
     /// Whether to list steps too, and to fill [`JobUsage::details`].
     pub is_detailed: bool,
@@ -33,7 +33,7 @@ pub struct JobUsageFilter {
 }
 
 /// The usage of a running job, array, array task or step.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobUsage {
     /// A step is a job with a number of its own.
     pub of: RunId,
@@ -42,7 +42,7 @@ pub struct JobUsage {
     pub details: Option<Box<JobUsageDetails>>,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobUsageDetails {
     /// For a step, the script or task that it runs in.
     pub parent: Option<RunId>,
@@ -53,7 +53,7 @@ pub struct JobUsageDetails {
 }
 
 /// What the jobs on a node use together.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct NodeUsage {
     pub name: String,
     pub current: CurrentUsage,
@@ -62,10 +62,11 @@ pub struct NodeUsage {
 }
 
 /// What is known of one job or array task, whether it waits, runs or has ended.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobHistory {
     pub entry: AccountingEntry,
     /// Why the job has failed, in one line. Empty if its state tells all. Only for the owner and operators.
+    #[serde(with = "CutText::<4096>")]
     pub cause: String,
     /// With that of its steps. An array has the sum of its tasks.
     pub usage: Usage,
@@ -77,28 +78,19 @@ pub struct JobHistory {
 }
 
 /// A job's description and decisions, still encoded. `dc_client::job_history` reads them.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobHistoryRecords {
     /// The job record without its environment. That of a very large job is without its lists too.
+    #[serde(with = "serde_bytes")]
     pub job_record: Vec<u8>,
     /// The job's first decisions: of each the kind u16 and the payload after its length. Empty for a task.
+    #[serde(with = "serde_bytes")]
     pub decisions: Vec<u8>,
     /// Whether later decisions are missing.
     pub is_truncated: bool,
     /// If decisions are missing, the final state of an ended job, unless it is very large too.
+    #[serde(with = "serde_bytes")]
     pub state: Vec<u8>,
     /// The names of the nodes that the decisions refer to.
     pub nodes: Vec<(u32, String)>,
 }
-
-layouts! { WireFormat;
-    struct RunId { job, task }
-    struct JobUsageFilter { ids, is_detailed, first }
-    struct JobUsage { of, usage, details }
-    struct JobUsageDetails { parent, own, nodes }
-    struct NodeUsage { name, current, series }
-    struct JobHistory { entry: StoredFormat, cause: TruncatedText<4096>, usage, series, request: RequestLayout, records }
-    struct JobHistoryRecords { job_record, decisions, is_truncated, state, nodes }
-}
-
-type RequestLayout = crate::codec::FlaggedOption<LengthPrefixed<WireFormat>>;

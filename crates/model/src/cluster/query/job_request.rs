@@ -2,12 +2,11 @@
 //! long queue than all details.
 
 use super::detail::{JobDetail, ResourceTotals};
-use crate::layouts;
 use crate::node::gres::GPU_KIND;
-use crate::wire::WireFormat;
+use serde::{Deserialize, Serialize};
 
 /// The resources of an array are those of each task.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct JobRequest {
     pub queue: String,
     pub account: String,
@@ -23,13 +22,6 @@ pub struct JobRequest {
     pub submitted_ms: u64,
     pub started_ms: Option<u64>,
     pub ended_ms: Option<u64>,
-}
-
-layouts! { WireFormat;
-    struct JobRequest {
-        queue, account, cores, nodes, memory_bytes, gpus, limit_ms, held_memory_bytes, held_gpus, is_step, submitted_ms,
-        started_ms, ended_ms,
-    }
 }
 
 impl JobRequest {

@@ -1,19 +1,24 @@
 //! The schedulers of a cluster with fail-over.
 
+use crate::wire::fields::Text;
+use serde::{Deserialize, Serialize};
+
 /// The body of [`crate::cluster::FromClient::Failover`].
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FailoverRequest {
     List,
     /// Hands leadership to the named member or, without a name, to the best one. The reply is the new leader's name.
     HandOver {
+        #[serde(with = "Text::<64>")]
         to: String,
     },
     /// Asks for a reply as soon as the current peers and tokens files would survive a fail-over.
     ShareKeys,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct FailoverMemberRow {
+    #[serde(with = "Text::<64>")]
     pub name: String,
     pub is_leader: bool,
     /// Whether the member has been silent for as long as it takes a standby to take over.
@@ -24,6 +29,7 @@ pub struct FailoverMemberRow {
     pub records_behind: u64,
     /// Age of the member's state.
     pub lag_ms: u64,
+    #[serde(with = "Text::<64>")]
     pub version: String,
     /// The member's dc.toml or time zone differs from the leader's.
     pub has_other_settings: bool,
@@ -31,7 +37,7 @@ pub struct FailoverMemberRow {
 }
 
 /// A scheduler's view of its own host. 0 means unknown, or never.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct HeadHostStatus {
     /// Disk usage of the state directory and of the accounting database, in percent.
     pub state_percent: u8,

@@ -1,10 +1,9 @@
 //! The priorities and expected starts of pending jobs: what sprio and `squeue --start` show.
 
-use crate::layouts;
-use crate::wire::WireFormat;
+use serde::{Deserialize, Serialize};
 
 /// The terms of a job's priority, each with its weight applied.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct PriorityFactors {
     pub age: u64,
     pub size: u64,
@@ -14,6 +13,7 @@ pub struct PriorityFactors {
     /// What an operator has added.
     pub boost: u64,
     /// What the job's user has taken off. A command has it from the job's request, so no reply carries it.
+    #[serde(skip)]
     pub nice: i32,
 }
 
@@ -32,15 +32,10 @@ impl PriorityFactors {
 }
 
 /// When and where a pending job, or the next task of an array, is expected to start.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ExpectedStart {
     pub job: u64,
     /// In ms since 1970.
     pub start_ms: u64,
     pub nodes: Vec<String>,
-}
-
-layouts! { WireFormat;
-    struct PriorityFactors { age, size, fair_share, queue, qos, boost, nice: crate::codec::NotEncoded }
-    struct ExpectedStart { job, start_ms, nodes }
 }

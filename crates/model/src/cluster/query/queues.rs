@@ -1,9 +1,11 @@
 //! Queues and usage, as the scheduler stores and lists them.
 
 use crate::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
+use crate::wire::fields::{Label, NodeNames, Numbers};
+use serde::{Deserialize, Serialize};
 
 /// A read-only query from a command to the scheduler.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SchedulerQuery {
     /// The cores of the node with this number, and what runs on them.
     Cores { node: u32 },
@@ -16,14 +18,18 @@ pub enum SchedulerQuery {
     /// The nodes of the queue that a job with this scheduling info would get.
     Nodes(SchedulingInfo),
     /// Queue and account of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
-    Labels(Vec<u64>),
+    Labels(#[serde(deserialize_with = "Numbers::deserialize")] Vec<u64>),
     /// The requests of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
-    JobRequests(Vec<u64>),
+    JobRequests(#[serde(deserialize_with = "Numbers::deserialize")] Vec<u64>),
     /// Asks for the `SLURM_*` variables of the user's running script. The answer is a text with a zero byte after each
     /// variable.
     Variables { job: u64, task: Option<u32> },
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
-    TestSubmit { resource_request: Box<ResourceRequest>, record: Vec<u8> },
+    TestSubmit {
+        resource_request: Box<ResourceRequest>,
+        #[serde(with = "serde_bytes")]
+        record: Vec<u8>,
+    },
     /// As [`SchedulerQuery::Nodes`], for a job with a constraint, a reservation or several queues.
     NodesFor(SchedulingInfo, Box<PolicyRequest>),
     /// Features, QOS, licenses and reservations.
@@ -33,11 +39,15 @@ pub enum SchedulerQuery {
     /// One page of the usage of running jobs.
     JobUsage(super::history::JobUsageFilter),
     /// The usage of these nodes, or of all.
-    NodeUsage { names: Vec<String>, with_series: bool },
+    NodeUsage {
+        #[serde(with = "NodeNames")]
+        names: Vec<String>,
+        with_series: bool,
+    },
     /// The history of a job or task.
     History { of: crate::cluster::RunId, with_records: bool },
     /// The priority factors of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs.
-    Priorities(Vec<u64>),
+    Priorities(#[serde(deserialize_with = "Numbers::deserialize")] Vec<u64>),
     /// The expected starts of the first pending jobs.
     Starts,
     /// The task of an array that has this job number, if the scheduler still has the array.
@@ -57,10 +67,12 @@ pub struct AccountUsage {
     pub total_ms: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct QueueRow {
     /// The queue's name; empty at a site without queues.
+    #[serde(with = "Label")]
     pub name: String,
+    #[serde(with = "NodeNames")]
     pub nodes: Vec<String>,
     pub priority: u64,
     /// Time until jobs may start; 0 if the queue is open.
@@ -74,9 +86,11 @@ pub struct QueueRow {
 }
 
 /// The fair-share row of an account with its descendants, or of one user in it.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ShareRow {
+    #[serde(with = "Label")]
     pub account: String,
+    #[serde(with = "Label")]
     pub parent: String,
     /// The user's number, and fair-share factor in thousandths.
     pub user: Option<(u32, u32)>,

@@ -1,10 +1,12 @@
 //! Rows of the lists shown to users: nodes, jobs, subtasks.
 
 use crate::wire::EnforcedLimits;
+use crate::wire::fields::{NodeName, Reason, Text};
 use crate::{Attempt, GresCounts, JobUuid, Rank, SubtaskId};
+use serde::{Deserialize, Serialize};
 
 /// The state of a node, as shown to users.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum NodeState {
     /// The node accepts work.
@@ -62,16 +64,20 @@ impl NodeState {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeRow {
     pub number: u32,
+    #[serde(with = "NodeName")]
     pub name: String,
     pub state: NodeState,
     /// Human-readable reason for a drain.
+    #[serde(with = "Reason")]
     pub reason: String,
     /// Address of the node's peer port.
+    #[serde(with = "Text::<4096>")]
     pub address: String,
     /// Fingerprint of the node's key, as text; empty for a process on the scheduler's host.
+    #[serde(with = "Text::<100>")]
     pub fingerprint: String,
     pub cores: u32,
     /// Cores given to jobs.
@@ -128,15 +134,17 @@ impl NodeRow {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct JobRow {
     pub id: u64,
     /// The job's UUID, which identifies it in all files.
     pub uuid: JobUuid,
+    #[serde(with = "Text::<4096>")]
     pub name: String,
     pub uid: u32,
     pub state: super::job_state::JobState,
     /// Human-readable reason why the job is pending or has failed, or for how long it has been silent; otherwise empty.
+    #[serde(with = "Reason")]
     pub reason: String,
     /// The exit status, once the job has ended.
     pub status: Option<u8>,
@@ -156,10 +164,11 @@ pub struct JobRow {
     pub left_ms: Option<u64>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SubtaskRow {
     pub subtask: SubtaskId,
     /// `split`, `computing`, `computed`, `merging`, `completed` or `failed`.
+    #[serde(with = "Text::<32>")]
     pub state: String,
     pub cells: u64,
     /// Cells reported as done, or all cells once the subtask is computed.
@@ -169,6 +178,7 @@ pub struct SubtaskRow {
     /// The subtask's rank while it runs.
     pub rank: Option<Rank>,
     /// The node that the subtask runs or ran on.
+    #[serde(with = "NodeName")]
     pub node: String,
     /// Run time so far, in ms, while the subtask runs.
     pub ran_ms: Option<u64>,

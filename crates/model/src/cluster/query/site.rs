@@ -1,9 +1,11 @@
 //! A site's features, QOS, licenses, reservations and use of GPUs, as the scheduler lists them.
 
 use crate::cluster::{BudgetPeriod, BudgetUsage, ChargeWeights, MemoryRequest};
+use crate::wire::fields::{Label, Labels, NodeNames};
+use serde::{Deserialize, Serialize};
 
 /// Reply to [`crate::cluster::SchedulerQuery::Site`].
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SiteStatus {
     /// Nodes that have features, in the order of their names.
     pub features: Vec<(String, Vec<String>)>,
@@ -24,7 +26,7 @@ pub struct SiteStatus {
     pub tmp_disks: Vec<(String, u64)>,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct QueueRulesRow {
     pub memory_default: MemoryRequest,
     pub memory_max: MemoryRequest,
@@ -39,7 +41,7 @@ pub struct QueueRulesRow {
 }
 
 /// What a queue admits, in the words of dc.toml; `None` admits all.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct QueueAccessRow {
     /// Users, and groups as `@NAME`.
     pub users: Option<Vec<String>>,
@@ -47,7 +49,7 @@ pub struct QueueAccessRow {
     pub qos: Option<Vec<String>>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct BudgetRow {
     /// In GPU-hours.
     pub gpu_budget: Option<u64>,
@@ -56,8 +58,9 @@ pub struct BudgetRow {
     pub used: BudgetUsage,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct QosRow {
+    #[serde(with = "Label")]
     pub name: String,
     pub priority: u64,
     pub time_max_ms: Option<u64>,
@@ -70,29 +73,33 @@ pub struct QosRow {
     pub gpus: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LicenseRow {
+    #[serde(with = "Label")]
     pub name: String,
     pub total: u64,
     pub used: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ReservationRow {
+    #[serde(with = "Label")]
     pub name: String,
+    #[serde(with = "NodeNames")]
     pub nodes: Vec<String>,
     /// Start of the reservation, in ms since 1970.
     pub from_ms: u64,
     pub until_ms: u64,
     /// The users who may use the reservation, as in dc.toml; "all" stands for every user.
     pub users: Vec<String>,
+    #[serde(with = "Labels")]
     pub accounts: Vec<String>,
     /// Unfinished jobs that name the reservation.
     pub jobs: u64,
     pub rules: ReservationRules,
 }
 
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ReservationRules {
     /// The cores of each node; `None` for whole nodes.
     pub cores: Option<u64>,

@@ -1,9 +1,8 @@
 //! What a scheduler has done since its start, as sdiag shows it.
 
-use crate::layouts;
-use crate::wire::WireFormat;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct SchedulerStatistics {
     /// When the scheduler began to count, in ms since 1970.
     pub since_ms: u64,
@@ -23,11 +22,4 @@ pub struct SchedulerStatistics {
     pub last_pass_us: u64,
     pub longest_pass_us: u64,
     pub all_passes_us: u64,
-}
-
-layouts! { WireFormat;
-    struct SchedulerStatistics {
-        since_ms, submitted, started, completed, cancelled, failed, unwritten, passes, examined, backfilled, last_pass_us,
-        longest_pass_us, all_passes_us,
-    }
 }

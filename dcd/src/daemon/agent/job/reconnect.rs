@@ -113,10 +113,12 @@ impl<C: StarterChannel> NodeJob<C> {
         now_ns: u64,
         actions: &mut Vec<NodeJobAction>,
     ) {
-        if matches!((&self.state, lost), (NodeJobState::AwaitingState { .. }, StarterDisconnect::Refused(_)))
+        if let NodeJobState::AwaitingState { .. } = self.state
+            && let StarterDisconnect::Refused(_) | StarterDisconnect::Unreadable(_) = lost
         {
-            // The starter is of another release and will never accept this dcd.
-            actions.push(NodeJobAction::Log(format!("{lost}: killing the starter and its ranks")));
+            actions.push(NodeJobAction::Log(format!(
+                "{lost}; it has another protocol: killing the starter and its ranks"
+            )));
             return self.clean_up(true, actions);
         }
         if self.job_dir.belongs_to_other_user() && self.closing.is_none() {

@@ -6,13 +6,11 @@ use super::{ConnectionId, Connections, PeerConnection};
 use crate::daemon::clock;
 use crate::daemon::journal::JournalBackpressure;
 use crate::daemon::net::poller::PollEvent;
+use dc_model::cluster::node::FROM_NODE_KIND;
 use dc_model::cluster::{FromClient, FromNode};
 use dc_model::codec::DecodeError;
 use dc_net::{JoinRequest, LinkEvent, PeerIdentity};
 use std::collections::{BTreeSet, VecDeque};
-
-/// The first message kind that clients send; lower kinds come from nodes.
-const FIRST_CLIENT_MESSAGE_KIND: u8 = 0x40;
 
 /// A decoded event from a connection.
 pub enum IncomingEvent {
@@ -24,7 +22,7 @@ pub enum IncomingEvent {
 }
 
 fn decode_frame(kind: u8, body: &[u8]) -> Result<IncomingEvent, DecodeError> {
-    if kind < FIRST_CLIENT_MESSAGE_KIND {
+    if kind == FROM_NODE_KIND {
         FromNode::decode(kind, body).map(IncomingEvent::Node)
     } else {
         FromClient::decode(kind, body).map(IncomingEvent::Client)
