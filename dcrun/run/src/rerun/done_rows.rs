@@ -92,6 +92,15 @@ impl<'a> EndedJob<'a> {
         self.status == Some(exit::OK)
     }
 
+    /// When the job has ended, if its ranks are known to have written nothing since.
+    pub fn end_ns(&mut self) -> Option<u64> {
+        let end = match &mut self.at_scheduler {
+            Some((scheduler, run)) => end_at_scheduler(&mut scheduler.connection, run.id).ok(),
+            None => self.remains().ok().and(self.end),
+        };
+        end.filter(|end| !end.was_killed).map(|end| end.time_ns)
+    }
+
     /// Whether the job was cancelled before it had done a row. Its done rows must have been saved.
     pub fn was_cancelled_without_rows(&self) -> bool {
         matches!(self.status, Some(exit::INTERRUPTED | exit::CANCELLED))

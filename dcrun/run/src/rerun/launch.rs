@@ -115,13 +115,13 @@ fn check_options(job: &SavedJob) -> Result<(), RerunError> {
     Ok(())
 }
 
-/// What makes the result of a job without rows outdated. Its own output may be among that, since its end is not known.
-pub(super) fn change_of_whole_job(job: &SavedJob) -> Option<Change> {
+/// What makes the work of a job without rows outdated. Its own output may be among that, unless `since_ns` is its end.
+fn change_of_whole_job(job: &SavedJob, since_ns: u64) -> Option<Change> {
     let cwd = PathBuf::from(job.cwd.clone());
     SourceCheck::changed_program(&job.programs)
         // A sweep has no rows either if the disk had no room for them.
         .or_else(|| SourceCheck::changed_program(&job.copied))
-        .or_else(|| job.sources().first_differing(&cwd))
+        .or_else(|| job.sources().first_differing(&cwd, since_ns))
         .map(Change::File)
 }
 
@@ -152,7 +152,7 @@ pub(super) fn collect_done_work(
     } else if ended.has_succeeded() {
         let label = job.label();
         let lost = || job.sources().lost_output(&PathBuf::from(job.cwd.clone()), order.output);
-        if let Some(change) = change_of_whole_job(job).or_else(lost).filter(|_| !order.force) {
+        if let Some(change) = change_of_whole_job(job, 0).or_else(lost).filter(|_| !order.force) {
             return Err(RerunError::Outdated {
                 job: label,
                 why: format!("the job has succeeded, but {change}"),
@@ -160,6 +160,8 @@ pub(super) fn collect_done_work(
         }
         order.say(&format!("job {label} has succeeded: dcrun --rerun {label} --all runs it again"));
         return Ok(false);
+    } else if !order.force {
+        order.is_outdated = change_of_whole_job(job, ended.end_ns().unwrap_or(u64::MAX)).is_some();
     }
     Ok(true)
 }

@@ -21,6 +21,8 @@ pub struct RerunOrder {
     pub(super) all: bool,
     /// Whether rows are kept although their program, input or output has changed.
     pub(super) force: bool,
+    /// Whether the program or an input of a job without rows has changed since it has failed.
+    pub(super) is_outdated: bool,
     /// The file on standard output, before the rerun's first message.
     pub(super) output: Option<OutputFile>,
     /// The uuid of the job whose rows are kept, if that is not the earlier job.

@@ -116,7 +116,7 @@ impl Recording {
     /// Like [`Self::check_restart_files`], for a job without rows. Other ranks have other blocks.
     pub(super) fn check_restart_files_of_ranks(&self, record: &JobRecord) -> Result<(), RerunError> {
         let Some((earlier, order)) = &self.earlier else { return Ok(()) };
-        let is_outdated = order.all || !order.force && super::launch::change_of_whole_job(earlier).is_some();
+        let is_outdated = order.all || order.is_outdated;
         let has_other_ranks = order.options.ntasks != earlier.options.ntasks;
         Self::check_restart_files(record, |rank| is_outdated || has_other_ranks && rank.is_some())
     }

@@ -225,11 +225,12 @@ impl Sources {
         paths.find(|path| !path.exists()).map(Change::FileGone)
     }
 
-    /// The first noted file that differs, whoever has written it.
-    pub(crate) fn first_differing(&self, cwd: &Path) -> Option<PathBuf> {
+    /// The first noted file that differs and was written after `since_ns`, by whomever.
+    pub(crate) fn first_differing(&self, cwd: &Path, since_ns: u64) -> Option<PathBuf> {
         for (name, state) in &self.files {
             let path = cwd.join(PathBuf::from(name.clone()));
-            if matches!(path.metadata(), Ok(file) if file.is_file() && state.differs_from(&path, &file)) {
+            if matches!(path.metadata(), Ok(file) if file.is_file() && time_ns(file.ctime(), file.ctime_nsec()) > since_ns && state.differs_from(&path, &file))
+            {
                 return Some(path);
             }
         }

@@ -553,6 +553,16 @@ fn an_outdated_job_does_not_begin_anew_on_its_old_restart_file() {
 }
 
 #[test]
+fn a_jobs_own_restart_file_among_its_arguments_hinders_no_rerun() {
+    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
+        desk.dir.write("go-on", "echo >>$1; [ $(wc -l <$1) = 3 ]");
+        desk.run("dcrun --restarts 0 --checkpoint-files state sh go-on state", 1);
+        desk.run("dcrun --rerun", 1);
+        desk.run("dcrun --rerun", 0);
+    }
+}
+
+#[test]
 fn a_job_without_rows_is_not_done_once_its_output_is_gone() {
     let desk = Desk::on_one_machine();
     for job in ["-o out echo 1", "--result stdout --merge concat:out echo 1"] {
