@@ -56,6 +56,8 @@ pub struct JobOutputReader<F> {
     next_node: u32,
     /// Whether there are more nodes than descriptors.
     is_short_of_descriptors: bool,
+    /// Whether a node's turn has ended before its messages, which no poll would announce again.
+    has_unread_events: bool,
     is_scheduler_gone: bool,
     has_reported_waiting: bool,
     has_reported_other_client: bool,
@@ -83,6 +85,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
             skipped_failures: BTreeMap::new(),
             next_node: 0,
             is_short_of_descriptors: false,
+            has_unread_events: false,
             is_scheduler_gone: false,
             has_reported_waiting: false,
             has_reported_other_client: false,
@@ -357,6 +360,9 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         if self.job_ended_at.is_some() || self.is_short_of_descriptors {
             left = left.min(TIMEOUT_CHECK_INTERVAL);
         }
+        if self.has_unread_events && self.console_backlog.len() < CONSOLE_BACKLOG_BYTES_MAX {
+            left = Duration::ZERO;
+        }
         // Errors such as EINTR are ignored: all inputs are checked next.
         let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO));
         let flags = fds.iter().skip(others).map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
@@ -365,6 +371,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
 
     /// Serves the connections and reads their output, round-robin.
     fn serve_ready_nodes(&mut self, ready: &BTreeMap<u32, PollFlags>) {
+        self.has_unread_events = false;
         let (before, after): (Vec<u32>, Vec<u32>) = ready.keys().partition(|id| **id < self.next_node);
         for id in after.into_iter().chain(before) {
             let flags = ready.get(&id).copied().unwrap_or(PollFlags::empty());
@@ -400,6 +407,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         loop {
             if stream.is_up() && self.console_backlog.len() >= until {
                 self.next_node = id.wrapping_add(1);
+                self.has_unread_events = true;
                 return Ok(());
             }
             let Some(event) = stream.next_event()? else { return Ok(()) };
