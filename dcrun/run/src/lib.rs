@@ -185,13 +185,15 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         DcrunTask::Run { job, spool: None } => ScriptStep::begin(job, &at),
         _ => None,
     };
-    let decision = match (&kernel_to_skip, &task) {
-        (Some(kernel), DcrunTask::Run { job, .. }) => skip::decide(kernel, Some(job), &run_options, &at)?,
-        (Some(kernel), DcrunTask::Resume { typed, .. }) => {
-            skip::decide(kernel, typed.as_deref(), &run_options, &at)?
-        }
+    let decide = |kernel, job: Option<&request::NewJobRequest>| {
+        let rows = job.map(|job| prepare::work::peek_rows(job, &at.cwd)).unwrap_or_default();
+        skip::decide(kernel, job, &rows, &run_options, &at)
+    };
+    let decision = match (kernel_to_skip.as_deref(), &task) {
+        (Some(kernel), DcrunTask::Run { job, .. }) => decide(kernel, Some(job))?,
+        (Some(kernel), DcrunTask::Resume { typed, .. }) => decide(kernel, typed.as_deref())?,
         (Some(kernel), DcrunTask::ResumeNamed { .. } | DcrunTask::ResumeLatest { .. }) => {
-            skip::decide(kernel, None, &run_options, &at)?
+            decide(kernel, None)?
         }
         _ => SkipDecision::Run,
     };

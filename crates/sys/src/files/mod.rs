@@ -48,5 +48,12 @@ pub const TMP_PREFIX: &str = ".tmp-";
 /// affect writes.
 pub const JOB_LOG_MARK: nix::fcntl::OFlag = nix::fcntl::OFlag::O_NOATIME;
 
+/// Writes a file that only its owner can read, and that appears whole. It is not synced.
+pub fn write_private(path: &std::path::Path, bytes: &[u8]) -> Result<(), FileError> {
+    let mut file = OpenDir::open(path.parent().unwrap_or(path))?.new_file(0o600)?;
+    file.append(bytes)?;
+    file.commit_unsynced(path.file_name().unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests;

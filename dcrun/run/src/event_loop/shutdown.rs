@@ -88,7 +88,6 @@ impl<B: Backend> RunLoop<B> {
         let RunExitSummary { status, is_kept, advice } = self.backend.finish(Some(status));
         let reporter = self.backend.reporter();
         crate::reuse::note_made_files(&reporter.record);
-        crate::reuse::wait_for_file_clock(&reporter.record, is_kept);
         let is_unsaved = status == exit::OK && saved.save_cost_error.is_some();
         let status = reporter.final_exit_status(if is_unsaved { exit::DC_ERROR } else { status });
         let (status, advice) = match reporter.finish_step(status) {
@@ -101,6 +100,7 @@ impl<B: Backend> RunLoop<B> {
             let cause = cause_of_failure(&reporter.record, reporter.job.durable());
             log.record_end(reporter.account.progress(false), is_kept && self.is_resumable, status, cause);
         }
+        crate::reuse::wait_for_file_clock(&reporter.record, is_kept);
         let advised_options = reporter.print_final_report(status, self.log.as_ref());
         report_saved_times(reporter, &saved);
         reporter.emit_end_event(status, is_kept);

@@ -128,13 +128,7 @@ fn build_for_program(
         SubtaskSource::Plain => build_plain_subtasks(job, topology),
         SubtaskSource::List { file, columns } => {
             let (path, bytes) = read_list(file, cwd)?;
-            let extension = path.extension().and_then(OsStr::to_str);
-            let list_options = SubtaskListOptions {
-                default_cores: job.options.cores,
-                columns: columns.clone(),
-                kernel: job.kernel.iter().map(|word| word.as_bytes().to_vec()).collect(),
-            };
-            let list = dc_lists::read_list(extension, &bytes, &list_options);
+            let list = parse_list(job, columns, &path, &bytes);
             let identity = Some(dc_sys::hash::identify_bytes(&path, &bytes));
             // The list may be large, so free it early.
             drop(bytes);
@@ -294,6 +288,37 @@ fn drain_in_chunks(mut list: Vec<Subtask>) -> impl Iterator<Item = Subtask> {
 const LIST_CORES_REMEDY: &str = "-c or in the list, where an argument that is a number must be quoted";
 
 /// Reads a subtask list from a file or from stdin. Returns its name for messages, and its bytes.
+fn parse_list(
+    job: &NewJobRequest,
+    columns: &[(String, String)],
+    path: &Path,
+    bytes: &[u8],
+) -> Result<SubtaskList, dc_lists::SubtaskListError> {
+    let options = SubtaskListOptions {
+        default_cores: job.options.cores,
+        columns: columns.to_vec(),
+        kernel: job.kernel.iter().map(|word| word.as_bytes().to_vec()).collect(),
+    };
+    dc_lists::read_list(path.extension().and_then(OsStr::to_str), bytes, &options)
+}
+
+/// The rows of a sweep, before the job is built. A list that is wrong has none, and so has one that can be read only once.
+pub(crate) fn peek_rows(job: &NewJobRequest, cwd: &Path) -> Vec<Subtask> {
+    let read = |file: &Path| {
+        if file.as_os_str() != "-" && cwd.join(file).is_file() { read_list(file, cwd).ok() } else { None }
+    };
+    let rows = match &job.work {
+        SubtaskSource::List { file, columns } => {
+            read(file).and_then(|(path, bytes)| Some(parse_list(job, columns, &path, &bytes).ok()?.subtasks))
+        }
+        SubtaskSource::Commands { file } => {
+            read(file).and_then(|(_, bytes)| dc_lists::parse_commands(&bytes, job.options.cores).ok())
+        }
+        _ => None,
+    };
+    rows.unwrap_or_default()
+}
+
 fn read_list(file: &Path, cwd: &Path) -> Result<(PathBuf, Vec<u8>), JobSetupError> {
     if file.as_os_str() == "-" {
         return Ok(("standard input".into(), with_signals_unblocked(read_list_from_stdin)?));

@@ -36,6 +36,8 @@ pub(super) struct EndedJob<'a> {
     at_scheduler: Option<(&'a mut JobScheduler, KnownJob)>,
     /// When the job has ended, once its journal was read.
     end: Option<RunEnd>,
+    /// A dcrun that was killed has logged no end.
+    logged_end_ms: Option<u64>,
 }
 
 /// A job's record and final state, and a directory that has its results.
@@ -58,7 +60,8 @@ impl Drop for Remains {
 impl<'a> EndedJob<'a> {
     pub fn find(saved: &'a SavedJob, scheduler: Option<&'a mut JobScheduler>) -> Result<Self, RerunError> {
         let local = JobResolver::new(|| Ok(None)).refresh(saved.job_uuid());
-        let mut job = Self { saved, status: None, directory: None, at_scheduler: None, end: None };
+        let mut job =
+            Self { saved, status: None, directory: None, at_scheduler: None, end: None, logged_end_ms: None };
         if let Some(logged) = &local.logged {
             if logged.id.is_none() {
                 job.directory.clone_from(&local.directory);
@@ -69,6 +72,7 @@ impl<'a> EndedJob<'a> {
                 return Err(RerunError::Running { job: saved.label() });
             }
             job.status = logged.status;
+            job.logged_end_ms = logged.ended_unix_ms;
         }
         if let Some(scheduler) = scheduler
             && let Some(run) = scheduler.latest_run(saved)?
@@ -96,9 +100,9 @@ impl<'a> EndedJob<'a> {
     pub fn end_ns(&mut self) -> Option<u64> {
         let end = match &mut self.at_scheduler {
             Some((scheduler, run)) => end_at_scheduler(&mut scheduler.connection, run.id).ok(),
-            None => self.remains().ok().and(self.end),
+            None => self.logged_end_ms.map(RunEnd::at_ms),
         };
-        end.filter(|end| !end.was_killed).map(|end| end.time_ns)
+        end.map(|end| end.time_ns)
     }
 
     /// Whether the job was cancelled before it had done a row. Its done rows must have been saved.

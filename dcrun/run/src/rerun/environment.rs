@@ -2,9 +2,10 @@
 
 use super::RerunError;
 use crate::process_env::{ProcessEnv, inherited_variables};
-use crate::rerun_store::{SavedJob, write_private};
+use crate::rerun_store::SavedJob;
 use dc_client::ALLOCATION_VARIABLE;
 use dc_client::environment::strip_outer_rank_variables;
+use dc_sys::files::write_private;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;

@@ -13,7 +13,7 @@ use dc_model::format::plural;
 use dc_model::job::{FileIdentity, JobRecord, MergeKind};
 use dc_spool::result::{Row, RowFile, RowFileWriter, RowState};
 use dc_starter::restart_files::found_restart_files;
-use dc_sys::files::escaped;
+use dc_sys::files::{escaped, write_private};
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -147,8 +147,8 @@ impl Recording {
     /// Keeps a script that has come from standard input.
     pub fn add_piped_script(&mut self, text: &[u8]) {
         let path = self.job.file("script");
-        let is_kept = rerun_store::make_directory(&self.job.directory).is_ok()
-            && rerun_store::write_private(&path, text).is_ok();
+        let is_kept =
+            rerun_store::make_directory(&self.job.directory).is_ok() && write_private(&path, text).is_ok();
         self.job.input = if is_kept { SavedInput::File(path.as_path().into(), 0) } else { SavedInput::Pipe };
     }
 
@@ -274,7 +274,7 @@ impl Recording {
     fn create_rows_file(&self) -> Result<RowFileWriter, RerunError> {
         rerun_store::make_directory(&self.job.directory).map_err(RerunError::file(&self.job.directory))?;
         let replaced = self.job.replaces.as_deref().unwrap_or_default();
-        rerun_store::write_private(&self.job.file(room::UNFINISHED), replaced.as_bytes())?;
+        write_private(&self.job.file(room::UNFINISHED), replaced.as_bytes())?;
         Ok(RowFileWriter::create(&self.job.file("rows"))?)
     }
 
@@ -316,7 +316,7 @@ impl Recording {
         self.job.environment = environment::save(&self.job.directory).ok()?;
         let sources = Sources::parse(&self.sources);
         if self.job.has_rows || sources.has_files() || sources.has_output() {
-            rerun_store::write_private(&self.job.file("sources"), &self.sources).ok()?;
+            write_private(&self.job.file("sources"), &self.sources).ok()?;
         }
         self.job.append().ok()?;
         if let Some(replaced) = self.job.replaces.as_deref().filter(|_| self.keeps_rows) {
@@ -426,7 +426,7 @@ pub(crate) fn copied_files(uuid: JobUuid) -> Vec<PathBuf> {
 pub(crate) fn save_renewed_sources(record: &JobRecord) {
     if let Some(job) = rerun_store::find(&record.uuid.to_string()).filter(|job| job.has_rows) {
         // Like the rest of the store, this must not keep a job from running.
-        let _ = rerun_store::write_private(&job.file("sources"), &record.options.sources);
+        let _ = write_private(&job.file("sources"), &record.options.sources);
     }
 }
 

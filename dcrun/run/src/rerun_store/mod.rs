@@ -138,14 +138,6 @@ pub(crate) fn make_directory(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a file that only its owner can read, and that appears whole.
-pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), dc_sys::files::FileError> {
-    let directory = dc_sys::files::OpenDir::open(path.parent().unwrap_or(path))?;
-    let mut file = directory.new_file(0o600)?;
-    file.append(bytes)?;
-    file.commit_unsynced(path.file_name().unwrap_or_default())
-}
-
 /// The saved jobs whose lines contain this text, oldest first.
 pub(crate) fn jobs_mentioning(text: &str) -> Vec<SavedJob> {
     let finder = memchr::memmem::Finder::new(text);

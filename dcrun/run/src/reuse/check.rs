@@ -42,7 +42,7 @@ pub enum Change {
     NoPipe,
     #[error("{} has lost the output of finished subtasks", escaped(.0))]
     OutputGone(PathBuf),
-    #[error("{} is gone, which finished work has written", escaped(.0))]
+    #[error("{} is gone, or has lost what finished work has written", escaped(.0))]
     FileGone(PathBuf),
     #[error(
         "the file of > lacks what the job has printed so far; a job with --merge, or >> in each run, keeps that"
@@ -62,6 +62,7 @@ pub(crate) struct SourceCheck<'a> {
     no_inputs: Vec<(u64, u64)>,
     pub(crate) restart_files: RestartFileNames,
     pub(crate) made_files: MadeFiles,
+    intact_files: HashSet<PathBuf>,
     /// For each name that was looked up, the name of its first file that has changed.
     known: HashMap<PathBuf, Option<PathBuf>>,
     own_names: OwnNames<'a>,
@@ -105,6 +106,7 @@ impl<'a> SourceCheck<'a> {
             no_inputs,
             restart_files: RestartFileNames::new(record.options.node.restart_files.as_deref()),
             made_files: MadeFiles::of_job(record),
+            intact_files: HashSet::new(),
             known: HashMap::new(),
             names_of_all: own_names.of_all(),
             own_names,
@@ -190,10 +192,15 @@ impl<'a> SourceCheck<'a> {
     }
 
     /// A file that a finished subtask has written and that was removed, or its file of `-o` if that was emptied.
-    pub(crate) fn lost_output(&self, number: u32, subtask: &Subtask) -> Option<Change> {
-        let own = self.own_names.maybe_written(number, subtask);
-        if let Some(name) = own.iter().chain(&self.names_of_all).find(|name| self.was_removed(name)) {
-            return Some(Change::FileGone(locate(self.record, name)));
+    pub(crate) fn lost_output(&mut self, number: u32, subtask: &Subtask) -> Option<Change> {
+        for name in self.own_names.maybe_written(number, subtask).iter().chain(&self.names_of_all) {
+            // A directory that many rows name is listed once.
+            if !self.intact_files.contains(name) {
+                if self.made_files.is_lost(self.record, name, self.end.time_ns) {
+                    return Some(Change::FileGone(locate(self.record, name)));
+                }
+                self.intact_files.insert(name.clone());
+            }
         }
         let Some(OutputTarget::File(pattern)) = &self.record.options.streams.stdout else { return None };
         let path = self.record.cwd.join(file_of_subtask(self.record, pattern, number, subtask)?);
@@ -260,16 +267,6 @@ impl<'a> SourceCheck<'a> {
             given => given,
         };
         sources
-    }
-
-    /// A run that was killed or detached has noted no files, but a directory that is younger than its end has none of them.
-    fn was_removed(&self, name: &Path) -> bool {
-        let path = Places::of_job(self.record).path_of(name);
-        let is_in_new_directory = || {
-            let directory = path.parent().filter(|_| name.components().count() > 1);
-            matches!(directory.map(Path::metadata), Some(Ok(found)) if created_ns(&found) > self.end.time_ns)
-        };
-        (self.made_files.contains(self.record, name) || is_in_new_directory()) && !path.exists()
     }
 
     fn has_pipe_changed(&self) -> bool {

@@ -91,7 +91,7 @@ fn may_be_input(name: &[u8]) -> bool {
 
 /// Whether a directory is one that holds all kinds of files: the working directory, the home, dc's own state, those
 /// above them, or /tmp.
-fn has_other_uses(places: Places<'_>, directory: &Path) -> bool {
+pub(super) fn has_other_uses(places: Places<'_>, directory: &Path) -> bool {
     let Ok(directory) = directory.canonicalize() else { return true };
     let is_below = |path: &Path| matches!(path.canonicalize(), Ok(path) if path.starts_with(&directory));
     let is_public = matches!(directory.metadata(), Ok(found) if found.mode() & nix::libc::S_ISVTX != 0);

@@ -16,7 +16,7 @@ pub(crate) use check::{Change, SourceCheck};
 pub(crate) use fingerprint::file_fingerprint;
 pub(crate) use made_files::{MADE_FILES_EXTENSION, MadeFiles, note_made_files};
 pub(crate) use members::{Members, Places};
-pub(crate) use names::{names_in_arguments, names_of_any_subtask, output_name_matches};
+pub(crate) use names::{names_in_arguments, names_of_any_subtask, output_name_matches, redirected_names};
 pub(crate) use output::{OutputFile, StdoutKind};
 pub(crate) use pipe::peek_piped_input;
 pub use sources::note_sources;

@@ -29,6 +29,11 @@ pub(crate) fn names_in_word(word: &[u8], env: &[Vec<u8>]) -> Vec<PathBuf> {
     names
 }
 
+/// The names that follow a `>` in an argument.
+pub(crate) fn redirected_names(word: &[u8], env: &[Vec<u8>]) -> Vec<PathBuf> {
+    word.split(|byte| *byte == b'>').skip(1).flat_map(|text| names_in_word(text, env)).collect()
+}
+
 /// Like [`names_in_word`], with a pattern for each name that has a variable of a single subtask.
 pub(crate) fn names_of_any_subtask(word: &[u8], env: &[Vec<u8>]) -> Vec<PathBuf> {
     let value_of = |variable: &str| shared_value(env, variable);
@@ -178,8 +183,7 @@ impl<'a> OwnNames<'a> {
         let mut names = self.of(number, subtask);
         for entry in subtask.args.iter() {
             if let SubtaskArgEntry::Argument(word) = entry.into() {
-                let after_arrows = word.split(|byte| *byte == b'>').skip(1);
-                names.extend(after_arrows.flat_map(|text| names_in_word(text, &self.record.env)));
+                names.extend(redirected_names(word, &self.record.env));
             }
         }
         names

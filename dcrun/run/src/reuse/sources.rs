@@ -310,12 +310,14 @@ fn clock_ns(clock: ClockId) -> u64 {
 /// Lets the clock of files tick at the end of a job whose work may be used again, so that an edit by the user's next
 /// command is dated after that end.
 pub(crate) fn wait_for_file_clock(record: &JobRecord, is_kept: bool) {
-    let may_be_reused = is_kept || !record.options.rows_file.is_empty();
+    let may_be_reused =
+        is_kept || !record.options.rows_file.is_empty() || record.options.failure.has_restart_files;
     if !may_be_reused || !Sources::of_job(record).has_files() {
         return;
     }
     let began = std::time::Instant::now();
-    let ended_ns = clock_ns(ClockId::CLOCK_REALTIME);
+    // The job log has the end in ms, which a reader rounds up.
+    let ended_ns = clock_ns(ClockId::CLOCK_REALTIME).next_multiple_of(1_000_000);
     while clock_ns(ClockId::CLOCK_REALTIME_COARSE) <= ended_ns && began.elapsed() < FILE_CLOCK_TICK_MAX {
         std::thread::sleep(FILE_CLOCK_POLL_INTERVAL);
     }

@@ -12,16 +12,20 @@ use crate::process_env::ProcessEnv;
 use crate::request::{NewJobRequest, RunOptions, Verbosity};
 use crate::reuse::{
     Members, OutputFile, Places, StdoutKind, file_fingerprint, names_of_any_subtask, output_name_matches,
-    peek_piped_input,
+    peek_piped_input, redirected_names,
 };
 use crate::signals::has_received;
 use dc_client::ClusterError;
+use dc_model::Subtask;
+use dc_model::args::SubtaskArgEntry;
 use dc_model::cluster::script_run::DoneStep;
 use dc_model::job::{OutputTarget, StdinOption};
 use dc_model::node::tmpdir::TMPDIR_VARIABLES;
 use dc_sys::hash::hash64;
 use nix::sys::signal::Signal;
+use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -33,7 +37,7 @@ use thiserror::Error;
 const PIPE_WRITER_TIMEOUT_MS: u16 = 5000;
 const READ_MEMBERS_MAX: usize = 128;
 /// The record of a step has room for this many.
-const WRITTEN_FILES_MAX: usize = 8;
+const WRITTEN_FILES_MAX: usize = 6;
 
 #[derive(Debug, Error)]
 pub enum SkipError {
@@ -68,26 +72,28 @@ struct StepDetails {
     output_size: u64,
     /// The length of the file of `>>` at the step's end; 0 if the step has added nothing.
     appended_size: u64,
-    /// A hash of the merged files at the step's end; 0 if it is unknown.
-    merged_hash: u64,
-    /// For the first of the named files that the step has written, the [`state_hash`] from before that.
+    /// [`SkippableStep::hash_left_files`] at the step's end; 0 if it is unknown.
+    left_files_hash: u64,
+    /// A bit for each of the named files that the step has made.
+    made_files: u128,
+    /// For the first of the others that the step has written, the [`state_hash`] from before that.
     overwritten_states: Vec<u64>,
 }
 
 impl StepDetails {
     fn to_line(&self) -> String {
-        let Self { call, inputs, tmpdir, has_left_temporary_files, program, .. } = self;
+        let Self { call, inputs, tmpdir, has_left_temporary_files, program, made_files, .. } = self;
         let settings = format_settings(&call.settings);
         let of_first = format_settings(&call.settings_of_first);
         let overwritten = String::from_iter(self.overwritten_states.iter().map(|state| format!(" {state}")));
         format!(
-            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {} {} {}{overwritten}",
+            "{} {inputs} {tmpdir} {has_left_temporary_files} {program} {settings} {of_first} {} {} {} {} {} {made_files}{overwritten}",
             call.position,
             self.read_files,
             self.read_files_hash,
             self.output_size,
             self.appended_size,
-            self.merged_hash
+            self.left_files_hash
         )
     }
 
@@ -105,10 +111,12 @@ impl StepDetails {
         let read_files_hash = words.next().unwrap_or("0").parse().ok()?;
         let output_size = words.next().unwrap_or("0").parse().ok()?;
         let appended_size = words.next().unwrap_or("0").parse().ok()?;
-        let merged_hash = words.next().unwrap_or("0").parse().ok()?;
+        let left_files_hash = words.next().unwrap_or("0").parse().ok()?;
+        let made_files = words.next().unwrap_or("0").parse().ok()?;
         let overwritten_states = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
         Some(Self {
-            merged_hash,
+            left_files_hash,
+            made_files,
             overwritten_states,
             appended_size,
             call,
@@ -142,6 +150,8 @@ pub(crate) struct SkippableStep {
     program: u64,
     /// The files that the arguments may name, each with its fingerprint at the step's start.
     named_files: Vec<(PathBuf, Option<String>)>,
+    /// The names that have no bit in the step's record.
+    further_names: Vec<PathBuf>,
     cwd: PathBuf,
     /// The pattern of `-o`, with its directory.
     output: Option<PathBuf>,
@@ -162,6 +172,7 @@ pub(crate) struct SkippableStep {
 pub(crate) fn decide(
     kernel: &[OsString],
     job: Option<&NewJobRequest>,
+    rows: &[Subtask],
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<SkipDecision, SkipError> {
@@ -208,7 +219,10 @@ pub(crate) fn decide(
         _ => None,
     };
     let merges = job.iter().flat_map(|job| &job.options.merges).filter(|merge| !merge.kind.is_command());
+    let mut names = names_of_step(kernel, rows);
+    let further_names = names.split_off(names.len().min(u128::BITS as usize));
     let step = Box::new(SkippableStep {
+        further_names,
         merged_files: merges.map(|merge| at.cwd.join(&merge.path)).collect(),
         appended_before: appended_size(),
         store,
@@ -218,7 +232,7 @@ pub(crate) fn decide(
         inputs,
         tmpdir: identify_used_tmpdir(at).unwrap_or(0),
         program: job.and_then(|job| hash_program(job, at)).unwrap_or(0),
-        named_files: named_files(kernel, &cwd),
+        named_files: names.into_iter().map(|name| (name.clone(), fingerprint(&name, &cwd))).collect(),
         cwd,
         output,
         temporary_file_count: count_temporary_files(at),
@@ -247,6 +261,10 @@ impl SkippableStep {
         let differs = |earlier: u64, present: u64| earlier != present && earlier != 0 && present != 0;
         let read_files_hash = self.hash_files(done.read_files).unwrap_or(0);
         let output_size = self.output.as_deref().map_or(0, output_size);
+        let is_undone = |(index, (_, now)): (usize, &(PathBuf, Option<String>))| match now {
+            Some(now) => done.overwritten_states.contains(&state_hash(index, now)),
+            None => done.made_files >> index & 1 == 1,
+        };
         if done.tmpdir != self.tmpdir {
             Some("it worked in the TMPDIR of an earlier run")
         } else if done.has_left_temporary_files {
@@ -261,14 +279,9 @@ impl SkippableStep {
             Some("its file of >> has lost output")
         } else if !self.merged_files.iter().all(|file| file.exists()) {
             Some("its merged file is gone")
-        } else if differs(done.merged_hash, self.hash_merged_files()) {
-            Some("its merged file has changed")
-        } else if self
-            .named_files
-            .iter()
-            .enumerate()
-            .any(|(index, (_, now))| done.overwritten_states.contains(&state_hash(index, now.as_deref())))
-        {
+        } else if differs(done.left_files_hash, self.hash_left_files()) {
+            Some("its merged file or a file of its rows has changed")
+        } else if self.named_files.iter().enumerate().any(is_undone) {
             Some("a file that it has written is gone, or is again as it was before")
         } else if self.output.is_none() && is_output_collected() {
             Some("its output goes into a pipe or a file of >; with -o or >> it would be skipped")
@@ -277,11 +290,14 @@ impl SkippableStep {
         }
     }
 
-    fn hash_merged_files(&self) -> u64 {
-        hash64(
-            format!("{:?}", Vec::from_iter(self.merged_files.iter().map(|file| file_fingerprint(file))))
-                .as_bytes(),
-        )
+    /// A hash of the merged files and of the further named ones, which must stay as the step has left them.
+    fn hash_left_files(&self) -> u64 {
+        let merged = Vec::from_iter(self.merged_files.iter().map(|file| file_fingerprint(file)));
+        let further = self.further_names.iter().filter_map(|name| self.cwd.join(name).metadata().ok());
+        let further = Vec::from_iter(
+            further.filter(Metadata::is_file).map(|file| (file.len(), file.mtime(), file.mtime_nsec())),
+        );
+        hash64(format!("{merged:?} {further:?}").as_bytes())
     }
 
     /// A hash of the named files whose bits are set. `None` if one is gone, as when a later step has consumed it.
@@ -319,12 +335,14 @@ impl SkippableStep {
 
     fn record(&self, at: &ProcessEnv) -> Result<(), SkipError> {
         let mut read_files = 0;
+        let mut made_files = 0;
         let mut overwritten_states = Vec::new();
         for (bit, (path, at_start)) in self.named_files.iter().enumerate() {
-            if fingerprint(path, &self.cwd) != *at_start {
-                overwritten_states.push(state_hash(bit, at_start.as_deref()));
-            } else if at_start.is_some() {
-                read_files |= 1 << bit;
+            match (at_start, fingerprint(path, &self.cwd)) {
+                (Some(before), Some(after)) if *before == after => read_files |= 1 << bit,
+                (Some(before), _) => overwritten_states.push(state_hash(bit, before)),
+                (None, Some(_)) => made_files |= 1 << bit,
+                (None, None) => {}
             }
         }
         overwritten_states.truncate(WRITTEN_FILES_MAX);
@@ -335,7 +353,8 @@ impl SkippableStep {
             tmpdir: self.tmpdir,
             has_left_temporary_files: count_temporary_files(at) > self.temporary_file_count,
             program: self.program,
-            merged_hash: self.hash_merged_files(),
+            left_files_hash: self.hash_left_files(),
+            made_files,
             overwritten_states,
             read_files,
             read_files_hash: self.hash_files(read_files).unwrap_or(0),
@@ -351,9 +370,9 @@ impl SkippableStep {
     }
 }
 
-/// Stands for one state of the named file with this index. A file that is absent has no fingerprint.
-fn state_hash(index: usize, fingerprint: Option<&str>) -> u64 {
-    hash64(format!("{index} {fingerprint:?}").as_bytes())
+/// Stands for one state of the named file with this index.
+fn state_hash(index: usize, fingerprint: &str) -> u64 {
+    hash64(format!("{index} {fingerprint}").as_bytes())
 }
 
 fn hash_program(job: &NewJobRequest, at: &ProcessEnv) -> Option<u64> {
@@ -397,16 +416,22 @@ fn output_options() -> Vec<OsString> {
     options
 }
 
-fn named_files(kernel: &[OsString], cwd: &Path) -> Vec<(PathBuf, Option<String>)> {
+/// The names in the arguments of a step and of its rows.
+fn names_of_step(kernel: &[OsString], rows: &[Subtask]) -> Vec<PathBuf> {
     let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), value.as_bytes()].join(&b'='));
     let env = Vec::from_iter(env);
-    let names = kernel.iter().skip(1).flat_map(|word| names_of_any_subtask(word.as_bytes(), &env));
-    let mut files = Vec::new();
-    for name in names.take(u128::BITS as usize) {
-        let fingerprint = fingerprint(&name, cwd);
-        files.push((name, fingerprint));
+    let typed = || kernel.iter().skip(1).map(|word| word.as_bytes());
+    let mut names = Vec::from_iter(typed().flat_map(|word| names_of_any_subtask(word, &env)));
+    let mut seen = HashSet::<PathBuf>::from_iter(names.iter().cloned());
+    let of_rows = rows.iter().flat_map(|row| row.args.iter()).filter_map(|entry| match entry.into() {
+        SubtaskArgEntry::Argument(word) => Some(word),
+        _ => None,
+    });
+    for word in typed().chain(of_rows) {
+        let more = names_of_any_subtask(word, &env).into_iter().chain(redirected_names(word, &env));
+        names.extend(more.filter(|name| seen.insert(name.clone())));
     }
-    files
+    names
 }
 
 /// What shows a change of a file, or of the files of a directory or pattern. Only the first of those are read.

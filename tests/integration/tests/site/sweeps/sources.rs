@@ -485,6 +485,42 @@ fn a_row_whose_file_was_removed_runs_again() {
 }
 
 #[test]
+fn an_emptied_file_and_a_directory_that_has_lost_one_are_made_again() {
+    let desk = Desk::on_one_machine();
+    desk.output(&format!("{FILES}; mkdir out; dcrun --subtasks files.csv cp {{file}} out; rm out/a"));
+    assert_eq!(desk.output("dcrun --rerun; ls out"), "a b c");
+    desk.output("dcrun --subtasks files.csv cp {file} {file}.out; : >b.out");
+    desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 2 rows"]);
+    assert_eq!(desk.output("cat b.out"), "2");
+}
+
+#[test]
+fn a_detached_sweep_makes_a_file_again_that_its_directory_has_lost() {
+    let desk = Desk::on_cluster();
+    desk.output(&format!("{FILES}; mkdir out; dcrun --detach -i none --subtasks files.csv cp {{file}} out/{{file}}; dcctl wait 1"));
+    desk.run("sleep 0.1; rm out/a; dcrun --rerun; dcctl wait 2; test -e out/a", 0)
+        .assert_stderr(&["keeps 2 rows"]);
+}
+
+#[test]
+fn a_finished_sweep_runs_again_if_a_file_of_its_rows_has_changed() {
+    let desk = Desk::on_cluster();
+    let script = "#!/bin/sh
+        dcrun --skip-if-done --subtasks files.csv --merge concat:all cat {file}
+        dcrun --skip-if-done --subtasks runs.csv cp b {x}.copy
+        dcrun --skip-if-done --subtasks long.csv test -e in{n}
+        dcrun --skip-if-done --subtasks runs.csv ./model {x}
+        echo head >list; dcrun --skip-if-done sh -c 'cat b >>list'
+        [ -e again ] || { touch again; echo 7 >a; rm 2.copy; echo >in140; dcctl requeue $DC_JOB_ID; sleep 600; }";
+    desk.dir.write("job", script);
+    desk.output(&format!(
+        "{FILES}; (echo n; seq 140) >long.csv; touch $(seq -f in%g 140); dcbatch -W --requeue -o log job"
+    ));
+    assert_eq!(desk.output("cat all 2.copy list; grep -c 'a file of its rows' log"), "7 2 bad 2 head 2 1");
+    assert_eq!(desk.take_computed(), "1 2 3");
+}
+
+#[test]
 fn a_resume_makes_removed_files_again() {
     let desk = Desk::on_one_machine();
     desk.run(
@@ -544,19 +580,19 @@ fn a_shared_output_file_keeps_no_row_that_the_table_has_lost() {
 #[test]
 fn an_outdated_job_does_not_begin_anew_on_its_old_restart_file() {
     let desk = Desk::on_one_machine();
-    desk.dir.write("go-on", "[ -e state ] || { cp $1 state; exit 1; }; cat state");
-    desk.run("echo 1 >in; dcrun --restarts 0 --checkpoint-files state sh go-on in", 1);
+    desk.dir.write("go-on", "cat state; [ -e go ]");
+    desk.run("echo 1 | tee state >in; dcrun --restarts 0 --checkpoint-files state sh go-on in", 1);
     for options in ["", "--all"] {
         desk.run(&format!("echo 2 >in; dcrun --rerun {options}"), 125).assert_stderr(&["such as state"]);
     }
-    assert_eq!(desk.output("echo 1 >in; dcrun --rerun"), "1");
+    assert_eq!(desk.output("echo 1 >in; touch go; dcrun --rerun"), "1");
 }
 
 #[test]
-fn a_jobs_own_restart_file_among_its_arguments_hinders_no_rerun() {
+fn a_jobs_own_writes_hinder_no_rerun_from_its_restart_file() {
     for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
         desk.dir.write("go-on", "echo >>$1; [ $(wc -l <$1) = 3 ]");
-        desk.run("dcrun --restarts 0 --checkpoint-files state sh go-on state", 1);
+        desk.run("echo >state; dcrun --restarts 0 --checkpoint-files state sh go-on log", 1);
         desk.run("dcrun --rerun", 1);
         desk.run("dcrun --rerun", 0);
     }
