@@ -5,6 +5,7 @@ use super::Sources;
 use super::members::{Members, Places, has_other_uses};
 use super::names::{OwnNames, numbered_subtasks, shared_names};
 use super::sources::{noted_name, time_ns};
+use dc_model::Subtask;
 use dc_model::job::JobRecord;
 use dc_sys::files::{FileError, write_private};
 use dc_sys::hash::hash64;
@@ -98,10 +99,19 @@ pub(crate) fn note_made_files(record: &JobRecord) {
     let own = OwnNames::of_job(record);
     let running = numbered_subtasks(record).filter(|(_, subtask)| subtask.cells > 0);
     let of_rows = running.flat_map(|(number, subtask)| own.maybe_written(number, subtask));
+    let of_row = |row: Option<(u32, &Subtask)>| {
+        row.map(|(number, row)| own.maybe_written(number, row)).unwrap_or_default()
+    };
+    let mut common = of_row(numbered_subtasks(record).next());
+    let of_last = of_row(numbered_subtasks(record).skip(1).last());
+    common.retain(|name| of_last.contains(name));
+    common.extend(shared_names(record));
     let mut renewed = BTreeSet::new();
     for name in shared_names(record).into_iter().chain(of_rows) {
         if let Ok(file) = Places::of_job(record).path_of(&name).symlink_metadata()
             && time_ns(file.ctime(), file.ctime_nsec()) >= began_ns
+            // A file that all rows write is a log, and no row's work.
+            && (file.is_dir() || !common.contains(&name))
             && renewed.insert(hash_name(record, &name))
         {
             made.insert(hash_name(record, &name), extent(record, &name));

@@ -521,6 +521,15 @@ fn a_finished_sweep_runs_again_if_a_file_of_its_rows_has_changed() {
 }
 
 #[test]
+fn a_log_of_all_rows_may_be_emptied_or_removed() {
+    let desk = Desk::on_one_machine();
+    desk.output("dcrun --subtasks runs.csv sh -c 'echo {x} >>log'");
+    for edit in [": >log", "rm log"] {
+        desk.run(&format!("{edit}; dcrun --rerun"), 0).assert_stderr(&["keeps 3 rows"]);
+    }
+}
+
+#[test]
 fn a_resume_makes_removed_files_again() {
     let desk = Desk::on_one_machine();
     desk.run(
