@@ -4,7 +4,7 @@
 //! between the beginning and the end of its run. That is not enough for a file that several independent subtasks name.
 
 use super::members::{Members, Places};
-use super::names::{OwnNames, file_of_subtask, reads_own_stdin, shared_names, stdin_name};
+use super::names::{OwnNames, file_of_subtask, numbered_subtasks, reads_own_stdin, shared_names, stdin_name};
 use super::pipe::PipedInput;
 use super::sources::{FileState, locate, modified_ns, noted_name, time_ns};
 use super::{HashedFile, MadeFiles, OutputFile, RunEnd, Sources, StdoutKind};
@@ -54,6 +54,13 @@ pub enum Change {
     LogEmptied,
 }
 
+/// Where a name stands among those of its row. The rows of a sweep have the same kind of name at the same position.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct NamePosition {
+    index: usize,
+    count: usize,
+}
+
 pub(crate) struct SourceCheck<'a> {
     record: &'a JobRecord,
     earlier: Sources,
@@ -63,6 +70,8 @@ pub(crate) struct SourceCheck<'a> {
     pub(crate) restart_files: RestartFileNames,
     pub(crate) made_files: MadeFiles,
     intact_files: HashSet<PathBuf>,
+    /// See [`Self::find_output_positions`]; `None` until a row needs it.
+    output_positions: Option<HashSet<NamePosition>>,
     /// For each name that was looked up, the name of its first file that has changed.
     known: HashMap<PathBuf, Option<PathBuf>>,
     own_names: OwnNames<'a>,
@@ -107,6 +116,7 @@ impl<'a> SourceCheck<'a> {
             restart_files: RestartFileNames::new(record.options.node.restart_files.as_deref()),
             made_files: MadeFiles::of_job(record),
             intact_files: HashSet::new(),
+            output_positions: None,
             known: HashMap::new(),
             names_of_all: own_names.of_all(),
             own_names,
@@ -193,7 +203,18 @@ impl<'a> SourceCheck<'a> {
 
     /// A file that a finished subtask has written and that was removed, or its file of `-o` if that was emptied.
     pub(crate) fn lost_output(&mut self, number: u32, subtask: &Subtask) -> Option<Change> {
-        for name in self.own_names.maybe_written(number, subtask).iter().chain(&self.names_of_all) {
+        let names = self.own_names.maybe_written(number, subtask);
+        if !self.made_files.is_noted() {
+            let outputs = self.output_positions.take().unwrap_or_else(|| self.find_output_positions());
+            let outputs = self.output_positions.insert(outputs);
+            for (index, name) in names.iter().enumerate() {
+                let path = Places::of_job(self.record).path_of(name);
+                if outputs.contains(&NamePosition { index, count: names.len() }) && !path.exists() {
+                    return Some(Change::FileGone(path));
+                }
+            }
+        }
+        for name in names.iter().chain(&self.names_of_all) {
             // A directory that many rows name is listed once.
             if !self.intact_files.contains(name) {
                 if self.made_files.is_lost(self.record, name, self.end.time_ns) {
@@ -209,6 +230,25 @@ impl<'a> SourceCheck<'a> {
             Err(_) => true,
         };
         is_lost.then_some(Change::OutputGone(path))
+    }
+
+    /// The positions at which some row names a file that the run has made.
+    fn find_output_positions(&self) -> HashSet<NamePosition> {
+        let mut positions = HashSet::new();
+        for (number, subtask) in numbered_subtasks(self.record) {
+            let names = self.own_names.maybe_written(number, subtask);
+            for (index, name) in names.iter().enumerate() {
+                let position = NamePosition { index, count: names.len() };
+                if !positions.contains(&position)
+                    && !self.names_of_all.contains(name)
+                    && let Ok(file) = Places::of_job(self.record).path_of(name).metadata()
+                    && self.run().contains(&created_ns(&file))
+                {
+                    positions.insert(position);
+                }
+            }
+        }
+        positions
     }
 
     /// Whether the file on standard output lacks what the finished subtasks have printed. `is_requeued` says that the

@@ -45,6 +45,10 @@ impl MadeFiles {
         write_private(&rows_file.with_extension(MADE_FILES_EXTENSION), &bytes)
     }
 
+    pub(super) fn is_noted(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Whether a file that the job has written was removed or emptied since `ended_ns`, or such a directory has lost a file.
     pub(super) fn is_lost(&self, record: &JobRecord, name: &Path, ended_ns: u64) -> bool {
         let Some(made) = &self.0 else { return may_be_removed(record, name, ended_ns) };

@@ -156,13 +156,17 @@ pub(super) struct OwnNames<'a> {
     record: &'a JobRecord,
     /// The names in the shared arguments that have a variable without a shared value.
     unexpanded: Vec<Vec<u8>>,
+    /// The same for the names that follow a `>`.
+    unexpanded_targets: Vec<Vec<u8>>,
 }
 
 impl<'a> OwnNames<'a> {
     pub fn of_job(record: &'a JobRecord) -> Self {
         let words = shared_words(record);
         let unexpanded = words.iter().flat_map(|word| unexpanded_names(word, &record.env)).collect();
-        Self { record, unexpanded }
+        let targets = words.iter().flat_map(|word| word.split(|byte| *byte == b'>').skip(1));
+        let unexpanded_targets = targets.flat_map(|text| unexpanded_names(text, &record.env)).collect();
+        Self { record, unexpanded, unexpanded_targets }
     }
 
     /// The names of a subtask's standard input, and those in its arguments and columns.
@@ -186,6 +190,7 @@ impl<'a> OwnNames<'a> {
                 names.extend(redirected_names(word, &self.record.env));
             }
         }
+        names.extend(self.expand_own(&self.unexpanded_targets, number, subtask));
         names
     }
 
@@ -205,21 +210,32 @@ impl<'a> OwnNames<'a> {
     fn in_arguments(&self, number: u32, subtask: &Subtask) -> Vec<PathBuf> {
         let env = &self.record.env;
         let mut names = Vec::new();
-        let mut unexpanded = Vec::new();
-        let mut own_env = Vec::from(NUMBER_VARIABLES.map(|name| format!("{name}={number}").into_bytes()));
+        let mut unexpanded = self.unexpanded.clone();
         for entry in subtask.args.iter() {
-            match entry.into() {
-                SubtaskArgEntry::Argument(word) => {
-                    names.extend(names_in_word(word, env));
-                    unexpanded.extend(unexpanded_names(word, env));
-                }
-                SubtaskArgEntry::Variable(variable) => own_env.push(variable.to_vec()),
-                SubtaskArgEntry::Program { .. } => {}
+            if let SubtaskArgEntry::Argument(word) = entry.into() {
+                names.extend(names_in_word(word, env));
+                unexpanded.extend(unexpanded_names(word, env));
             }
         }
-        let value_of = |variable: &str| env_value(&own_env, variable).or_else(|| shared_value(env, variable));
-        names.extend(self.unexpanded.iter().chain(&unexpanded).filter_map(|name| expand(name, value_of)));
+        names.extend(self.expand_own(&unexpanded, number, subtask));
         names
+    }
+
+    /// Replaces the variables of one subtask in these names.
+    fn expand_own(&self, names: &[Vec<u8>], number: u32, subtask: &Subtask) -> Vec<PathBuf> {
+        if names.is_empty() {
+            return Vec::new();
+        }
+        let mut own_env = Vec::from(NUMBER_VARIABLES.map(|name| format!("{name}={number}").into_bytes()));
+        for entry in subtask.args.iter() {
+            if let SubtaskArgEntry::Variable(variable) = entry.into() {
+                own_env.push(variable.to_vec());
+            }
+        }
+        let value_of = |variable: &str| {
+            env_value(&own_env, variable).or_else(|| shared_value(&self.record.env, variable))
+        };
+        names.iter().filter_map(|name| expand(name, value_of)).collect()
     }
 }
 

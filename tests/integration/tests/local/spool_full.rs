@@ -121,7 +121,7 @@ fn a_result_that_finds_no_room_does_not_become_an_empty_row() {
 #[test]
 fn a_merge_replaces_no_file_that_is_protected_from_writing() {
     let test_dir = TestDir::new();
-    // Root could write it.
+    // Root may write to any file, so dcrun runs as another user.
     let script = "echo old >out; chmod a-w out; unshare --map-user=1 dcrun -n 1 --merge concat:out echo new";
     let Some(done) = with_disk(&test_dir, "1m", script) else { return };
     done.assert_status(125).assert_stderr(&["out", "Permission denied"]);

@@ -1,15 +1,21 @@
 //! Sweeps, their reruns and detached merges: on one machine, on a personal queue and on a cluster.
 
 mod detached;
+mod lost_output;
 mod output;
 mod random_edits;
 mod rerun;
 mod sources;
+mod steps;
 
 use dc_integration::{FinishedCommand, OneHostCluster, TestCommand, TestDir};
 
 /// Logs its value in `ran`, and fails while the file `bad-VALUE` exists.
 const MODEL: &str = "#!/bin/sh\necho $1 >>ran; [ ! -e bad-$1 ] && echo y=$(($1 * 2))\n";
+/// Prints the file of its row, and fails if that is bad.
+const FILES: &str = "echo 1 >a; echo 2 >b; echo bad >c; printf '%s\\n' file a b c >files.csv
+    printf '#!/bin/sh\\necho ${1#*=} >>ran; grep -v bad ${1#*=}' >show; chmod +x show";
+const MERGED: &str = "-n 1 --keep-going --subtasks files.csv --result stdout --merge concat:all";
 
 /// A user's directory, and where that user's jobs go.
 struct Desk {

@@ -1,11 +1,6 @@
-//! What a rerun or a resume keeps after a program, an input or an output has changed.
+//! What a rerun or a resume keeps after a program or an input has changed.
 
-use super::Desk;
-
-/// Prints the file of its row, and fails if that is bad.
-const FILES: &str = "echo 1 >a; echo 2 >b; echo bad >c; printf '%s\\n' file a b c >files.csv
-    printf '#!/bin/sh\\necho ${1#*=} >>ran; grep -v bad ${1#*=}' >show; chmod +x show";
-const MERGED: &str = "-n 1 --keep-going --subtasks files.csv --result stdout --merge concat:all";
+use super::{Desk, FILES, MERGED};
 
 #[test]
 fn a_rerun_computes_the_rows_whose_input_has_changed() {
@@ -126,33 +121,6 @@ fn a_continued_job_may_name_its_files_by_columns() {
 }
 
 #[test]
-fn a_merge_gets_reduced_lines() {
-    let desk = Desk::on_one_machine();
-    let job = "printf 'k\\t1\\n' | tee a >b; dcrun --map cat --reduce sum --merge concat:all a b >/dev/null";
-    assert_eq!(desk.output(&format!("{job}; cat all")), "k 2");
-}
-
-#[test]
-fn output_since_a_restart_does_not_stand_in_for_a_result() {
-    let desk = Desk::on_one_machine();
-    for job in ["--checkpoint-files state echo 1", "sh -c 'dcspool restore; echo 1'"] {
-        desk.run(&format!("! dcrun --merge concat:all {job} && test ! -e all"), 0);
-    }
-}
-
-#[test]
-fn a_finished_step_runs_again_if_its_directory_or_pattern_has_changed() {
-    let desk = Desk::on_cluster();
-    let script = "#!/bin/sh
-        mkdir -p in; echo ${SLURM_RESTART_COUNT:-0} >in/a
-        dcrun --skip-if-done -o by-directory grep -rh . in
-        dcrun --skip-if-done -o by-pattern sh -c 'cat in/*'
-        [ -e again ] || { touch again; dcctl requeue $DC_JOB_ID; sleep 600; }";
-    desk.dir.write("job", script);
-    assert_eq!(desk.output("dcbatch -W --requeue job >/dev/null; cat by-*"), "1 1");
-}
-
-#[test]
 fn the_files_of_a_directory_or_pattern_are_inputs() {
     let edits = [("echo 7 >in/b/x.txt", "7 2"), ("echo 7 >in/b/z.txt", "1 2 7"), ("rm in/b/x.txt", "2")];
     for code in ["cd in/{d}; cat *", "cat in/{d}/*.txt", "cat $(find in/{d} -type f | sort)"] {
@@ -236,21 +204,6 @@ fn a_continued_job_takes_no_option_that_its_result_would_lack() {
 }
 
 #[test]
-fn a_directory_of_output_is_no_input() {
-    for before in ["", "mkdir out;", "mkdir out; touch out/1 $(seq -f out/old%g 200);"] {
-        let desk = Desk::on_one_machine();
-        desk.dir.write("write", "mkdir -p $2; ./model $1 >$2/$1");
-        desk.run(
-            &format!("{before} touch bad-3; dcrun --keep-going --subtasks runs.csv sh write {{x}} out"),
-            1,
-        );
-        desk.run("touch out/plot; rm out/3; dcrun --resume", 1);
-        desk.run("rm bad-3; echo 4 >>runs.csv; dcrun --rerun", 0).assert_stderr(&["keeps 2 rows"]);
-        assert_eq!(desk.take_computed(), "1 2 3 3 3 4");
-    }
-}
-
-#[test]
 fn a_changed_mapper_is_noticed() {
     let desk = Desk::on_one_machine();
     desk.run(&format!("{FILES}; echo 'grep -v bad' >map; dcrun --keep-going --map 'sh map' a c"), 1);
@@ -279,27 +232,6 @@ fn rows_of_two_programs_are_merged_only_by_force() {
 }
 
 #[test]
-fn no_file_is_left_with_less_output() {
-    let desk = Desk::on_one_machine();
-    desk.run("touch bad-3; dcrun -n 1 --spool job --subtasks runs.csv ./model {x} >all", 1);
-    for line in ["--resume job >new", "--continue job >new 2>&1", "--rerun >new 2>&1"] {
-        desk.run(&format!("rm -f bad-3; dcrun {line}"), 125);
-    }
-    assert_eq!(desk.output("dcrun --resume job >>all; cat all"), "y=2 y=4 y=6");
-
-    desk.run("touch bad-3; dcrun -n 1 --subtasks runs.csv -o {x}.txt ./model {x}", 1);
-    desk.run("rm bad-3 1.txt; dcrun --resume", 125).assert_stderr(&["1.txt has lost"]);
-    assert_eq!(desk.output(": >2.txt; dcrun --rerun; cat ?.txt"), "y=2 y=4 y=6");
-}
-
-#[test]
-fn appending_to_the_file_that_a_refused_resume_has_emptied_is_refused() {
-    let desk = Desk::on_one_machine();
-    desk.run("touch bad-3; dcrun -n 1 --spool job --subtasks runs.csv ./model {x} >all", 1);
-    desk.run("rm bad-3; until [ all -nt job/journal* ]; do : >all; done; dcrun --resume job >>all", 125);
-}
-
-#[test]
 fn programs_on_the_path_and_files_in_the_home_directory_are_sources() {
     let desk = Desk::on_one_machine();
     let sweep =
@@ -309,28 +241,6 @@ fn programs_on_the_path_and_files_in_the_home_directory_are_sources() {
     let rerun = "dcrun --rerun >/dev/null; sort -u all";
     assert_eq!(desk.output(&format!("echo 2 >~/setting; {rerun}")), "2 old");
     assert_eq!(desk.output(&format!("{}; {rerun}", tool("new"))), "2 new");
-}
-
-#[test]
-fn no_file_that_the_arguments_name_is_replaced() {
-    let desk = Desk::on_one_machine();
-    for options in ["-o in{x}", "--json=in2", "--merge concat:in3"] {
-        let line = format!(
-            "seq 3 | while read x; do echo $x >in$x; done; dcrun --subtasks runs.csv {options} cat in{{x}}"
-        );
-        desk.run(&line, 125).assert_stderr(&["named in the program's arguments"]);
-        assert_eq!(desk.output("cat in?"), "1 2 3");
-    }
-}
-
-#[test]
-fn output_before_a_checkpoint_is_not_overwritten() {
-    let desk = Desk::on_one_machine();
-    let model = "dcspool restore && echo 2 || { echo 1; dcspool save --step 1 </dev/null; exit 1; }";
-    let line = format!("dcrun --restarts 0 --continue job sh -c '{model}'");
-    desk.run(&format!("{line} >all"), 1);
-    desk.run(&format!("{line} >all"), 125).assert_stderr(&["the file of >"]);
-    assert_eq!(desk.output(&format!("{line} >log; cat log")), "2");
 }
 
 #[test]
@@ -398,26 +308,6 @@ fn a_line_runs_again_with_the_line_that_feeds_it() {
 }
 
 #[test]
-fn names_with_a_subtasks_variables_are_neither_overwritten_nor_skipped() {
-    let desk = Desk::on_cluster();
-    desk.run("echo 1 >in.0; dcrun -n 1 -o in.%T sh -c 'cat in.$DC_SUBTASK'", 125)
-        .assert_stderr(&["replaced"]);
-    let script = "#!/bin/sh
-        echo ${SLURM_RESTART_COUNT:-0} >in.0
-        dcrun --skip-if-done -o seen sh -c 'cat in.$DC_SUBTASK'
-        [ -e again ] || { touch again; dcctl requeue $DC_JOB_ID; sleep 600; }";
-    desk.dir.write("job", script);
-    assert_eq!(desk.output("dcbatch -W --requeue job >/dev/null; cat seen"), "1");
-}
-
-#[test]
-fn a_continued_job_needs_its_file_of_output_again() {
-    let desk = Desk::on_one_machine();
-    desk.run("dcrun --continue job -n 1 -o log false", 1);
-    desk.run("dcrun --continue job -n 1 false", 125).assert_stderr(&["another -o"]);
-}
-
-#[test]
 fn the_files_that_a_recipe_finds_are_inputs() {
     let desk = Desk::on_one_machine();
     desk.dir.write("lmp", "#!/bin/sh\necho >a.restart; sleep 0.1; exit 1\n");
@@ -434,156 +324,10 @@ fn the_files_that_a_recipe_finds_are_inputs() {
 }
 
 #[test]
-fn last_is_not_an_earlier_job_if_the_log_has_lost_the_latest() {
-    let desk = Desk::on_one_machine();
-    desk.output(
-        "dcrun $SWEEP; log=$(find ${XDG_STATE_HOME:-$HOME} -path '*/dc/jobs'); mv $log log; ln -s /dev/full $log
-        dcrun -n 1 true; mv log $log",
-    );
-    desk.run("dcrun --rerun", 125).assert_stderr(&["your last job is unknown"]);
-}
-
-#[test]
-fn a_forgotten_job_leaves_no_files() {
-    let desk = Desk::on_cluster();
-    let nodes = desk.cluster.as_ref().unwrap().path("").display().to_string();
-    let results = format!("find {nodes} -name '*.result'");
-    desk.run("dcrun --detach -i none -n 1 --keep sh -c 'echo | dcspool result; until [ -e go ]; do sleep 0.05; done'", 0);
-    desk.run("dcctl forget -j 1", 1).assert_stderr(&["has not ended"]);
-    assert_ne!(desk.output(&format!("touch go; dcctl wait 1 >/dev/null; {results}")), "");
-    assert_eq!(desk.output("dcctl forget -j 1"), "forgotten: 1");
-    dc_integration::until("the removal", || {
-        desk.output(&format!("{results} || true")).is_empty().then_some(())
-    });
-}
-
-#[test]
-fn a_script_with_a_save_is_not_resumed_on_another_argument_file() {
-    let desk = Desk::on_cluster();
-    desk.dir.write("job", "#!/bin/sh\ncat $1 >state; until [ -e go ]; do sleep 0.05; done\n");
-    desk.output(
-        "echo 1 >setup; dcbatch --checkpoint-files state job setup
-        until find $(dirname $DC_CONFIG) -name '*.ckpt' | grep -q .; do sleep 0.05; done
-        dccancel 1; dcctl wait 1 || true",
-    );
-    desk.run("touch go; sleep 0.02; echo 22 >setup; dcrun --resume 1", 125)
-        .assert_stderr(&["setup has changed"]);
-}
-
-#[test]
-fn a_row_whose_file_was_removed_runs_again() {
-    for desk in [Desk::on_one_machine(), Desk::on_cluster()] {
-        for command in ["cp {file} {file}.out", "sh -c 'cat {file} >{file}.out'"] {
-            desk.output(&format!("{FILES}; dcrun --subtasks files.csv {command}; dcrun --rerun; rm a.out"));
-            desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 2 rows", "a.out is gone"]);
-            assert_eq!(desk.output("rm b.out; dcrun --rerun; cat ?.out; rm ?.out"), "1 2 bad", "{command}");
-        }
-        // An input that has served its purpose is no lost output.
-        desk.output("dcrun --subtasks files.csv wc {file}; rm a");
-        desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 3 rows"]);
-    }
-}
-
-#[test]
-fn an_emptied_file_and_a_directory_that_has_lost_one_are_made_again() {
-    let desk = Desk::on_one_machine();
-    desk.output(&format!("{FILES}; mkdir out; dcrun --subtasks files.csv cp {{file}} out; rm out/a"));
-    assert_eq!(desk.output("dcrun --rerun; ls out"), "a b c");
-    desk.output("dcrun --subtasks files.csv cp {file} {file}.out; : >b.out");
-    desk.run("dcrun --rerun", 0).assert_stderr(&["keeps 2 rows"]);
-    assert_eq!(desk.output("cat b.out"), "2");
-}
-
-#[test]
-fn a_detached_sweep_makes_a_file_again_that_its_directory_has_lost() {
-    let desk = Desk::on_cluster();
-    desk.output(&format!("{FILES}; mkdir out; dcrun --detach -i none --subtasks files.csv cp {{file}} out/{{file}}; dcctl wait 1"));
-    desk.run("sleep 0.1; rm out/a; dcrun --rerun; dcctl wait 2; test -e out/a", 0)
-        .assert_stderr(&["keeps 2 rows"]);
-}
-
-#[test]
-fn a_finished_sweep_runs_again_if_a_file_of_its_rows_has_changed() {
-    let desk = Desk::on_cluster();
-    let script = "#!/bin/sh
-        dcrun --skip-if-done --subtasks files.csv --merge concat:all cat {file}
-        dcrun --skip-if-done --subtasks runs.csv cp b {x}.copy
-        dcrun --skip-if-done --subtasks long.csv test -e in{n}
-        dcrun --skip-if-done --subtasks runs.csv ./model {x}
-        echo head >list; dcrun --skip-if-done sh -c 'cat b >>list'
-        [ -e again ] || { touch again; echo 7 >a; rm 2.copy; echo >in140; dcctl requeue $DC_JOB_ID; sleep 600; }";
-    desk.dir.write("job", script);
-    desk.output(&format!(
-        "{FILES}; (echo n; seq 140) >long.csv; touch $(seq -f in%g 140); dcbatch -W --requeue -o log job"
-    ));
-    assert_eq!(desk.output("cat all 2.copy list; grep -c 'a file of its rows' log"), "7 2 bad 2 head 2 1");
-    assert_eq!(desk.take_computed(), "1 2 3");
-}
-
-#[test]
-fn a_log_of_all_rows_may_be_emptied_or_removed() {
-    let desk = Desk::on_one_machine();
-    desk.output("dcrun --subtasks runs.csv sh -c 'echo {x} >>log'");
-    for edit in [": >log", "rm log"] {
-        desk.run(&format!("{edit}; dcrun --rerun"), 0).assert_stderr(&["keeps 3 rows"]);
-    }
-}
-
-#[test]
-fn a_resume_makes_removed_files_again() {
-    let desk = Desk::on_one_machine();
-    desk.run(
-        &format!("{FILES}; dcrun -n 1 --subtasks files.csv sh -c 'grep -v bad {{file}} >{{file}}.out'"),
-        1,
-    );
-    assert_eq!(desk.output("rm ?.out; echo 3 >c; dcrun --resume; cat ?.out"), "1 2 3");
-}
-
-#[test]
-fn a_requeued_script_that_clears_its_parts_gets_all_of_them() {
-    for (option, days) in [
-        ("--merge table:all.csv", 30),
-        ("--merge table:all.csv", 0),
-        ("--merge table:all.csv --continue job", 30),
-    ] {
-        let desk = Desk::on_cluster();
-        desk.dir.write(
-            "part",
-            "[ $1 != 3 ] || [ -e again ] || { touch again; dcctl requeue 1; sleep 600; }; echo $1 >$2",
-        );
-        let step =
-            format!("DC_RERUN_DAYS={days} dcrun -n 1 --subtasks runs.csv {option} sh part {{x}} parts/{{x}}");
-        desk.dir.write("job.sh", format!("#!/bin/sh\nrm -rf parts; mkdir parts; {step}"));
-        let parts = desk.output("dcbatch -W --requeue --open-mode=append job.sh >/dev/null; cat parts/*");
-        assert_eq!(parts, "1 2 3", "{step}");
-    }
-}
-
-#[test]
-fn a_finished_step_runs_again_if_the_script_has_undone_it() {
-    let desk = Desk::on_cluster();
-    let script = "#!/bin/sh
-        echo 1 >data; dcrun --skip-if-done sed -i s/1/2/ data
-        rm -f copy; dcrun --skip-if-done cp data copy
-        dcrun --skip-if-done --subtasks runs.csv --merge concat:all echo {x}; echo end >>all
-        dcrun --skip-if-done ./model 7
-        [ -e again ] || { touch again; dcctl requeue $DC_JOB_ID; sleep 600; }";
-    desk.dir.write("job", script);
-    assert_eq!(desk.output("dcbatch -W --requeue job >/dev/null; cat data copy all ran"), "2 2 1 2 3 end 7");
-}
-
-#[test]
 fn an_input_of_all_rows_is_one_also_after_a_placeholder() {
     let desk = Desk::on_one_machine();
     desk.output("echo 1 >setup; dcrun --subtasks runs.csv --merge concat:all sh -c 'true {x}; cat setup'");
     assert_eq!(desk.output("echo 7 >setup; dcrun --rerun >/dev/null; cat all"), "7 7 7");
-}
-
-#[test]
-fn a_shared_output_file_keeps_no_row_that_the_table_has_lost() {
-    let desk = Desk::on_one_machine();
-    desk.output("dcrun -n 1 --subtasks runs.csv -o all echo {x}; sed -i s/2/5/ runs.csv");
-    assert_eq!(desk.output("dcrun --rerun; cat all"), "1 5 3");
 }
 
 #[test]
@@ -604,25 +348,5 @@ fn a_jobs_own_writes_hinder_no_rerun_from_its_restart_file() {
         desk.run("echo >state; dcrun --restarts 0 --checkpoint-files state sh go-on log", 1);
         desk.run("dcrun --rerun", 1);
         desk.run("dcrun --rerun", 0);
-    }
-}
-
-#[test]
-fn a_job_without_rows_is_not_done_once_its_output_is_gone() {
-    let desk = Desk::on_one_machine();
-    for job in ["-o out echo 1", "--result stdout --merge concat:out echo 1"] {
-        desk.output(&format!("dcrun -n 1 {job}; dcrun --rerun; rm out"));
-        desk.run("dcrun --rerun", 125).assert_stderr(&["out is gone", "--all"]);
-    }
-    desk.run("dcrun -n 1 echo 1 >out; dcrun --rerun >>out; dcrun --rerun >out", 125)
-        .assert_stderr(&["file of >"]);
-}
-
-#[test]
-fn a_misspelt_sbatch_line_is_refused() {
-    let desk = Desk::on_cluster();
-    for (mark, status) in [("#SBACTH", 125), ("#sbatch", 125), ("##SBATCH", 0)] {
-        desk.dir.write("job", format!("#!/bin/sh\n{mark} --array=1-2\ntrue\n"));
-        desk.run("dcbatch -W job", status);
     }
 }
