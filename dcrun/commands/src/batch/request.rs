@@ -24,7 +24,6 @@ pub struct BatchRequest {
 }
 
 impl BatchRequest {
-    /// `version` is the protocol version of the scheduler that has these `nodes`.
     pub fn new(
         script: &BatchScript,
         args: &[OsString],
@@ -50,9 +49,10 @@ impl BatchRequest {
         }
         record.options.failure.warning = options.signal;
         record.options.failure.stall_s = options.stall.seconds();
-        // A script that goes on from its restart files does not write its earlier output again. That of a stalled run
-        // says where it hung.
+        // A script that goes on from its restart files, or skips steps, does not write its earlier output again. That of a
+        // stalled run says where it hung.
         let is_truncated = options.is_slurm
+            && !String::from_utf8_lossy(&script.text).contains("--skip-if-done")
             && options.restart_files.first_given().is_none()
             && options.stall.seconds().is_none();
         record.options.node.open_mode = match options.open_mode {

@@ -172,6 +172,20 @@ fn local_step_in_tmpdir_goes_on_unless_finished_subtasks_worked_there() {
 }
 
 #[test]
+fn the_log_keeps_what_a_skipped_step_has_printed() {
+    let site = start(1);
+    let script =
+        "dcrun --skip-if-done -n 1 echo prepared; echo >>middle; until [ -e go ]; do sleep 0.05; done";
+    let job = sbatch(&site, "", script);
+    wait_for_lines(&site, "middle", 1);
+    site.run_line(&format!("dcctl requeue {job}"));
+    wait_for_lines(&site, "middle", 2);
+    site.touch("go");
+    assert_eq!(site.accounting(&job, "state"), "completed");
+    assert_eq!(output(&site).matches("prepared").count(), 1, "{}", output(&site));
+}
+
+#[test]
 fn finished_steps_are_skipped_in_later_runs_of_the_same_job() {
     let mut site = start(1);
     write_script(&site, "note", r#"echo "$1$PART" >>"$top/ran"; exit "${2:-0}""#);
