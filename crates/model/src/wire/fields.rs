@@ -3,7 +3,7 @@
 
 use crate::cluster::data::CHUNK_BYTES_MAX;
 use crate::cluster::{LabelLayout, NODE_NAME_BYTES_MAX};
-use crate::codec::{BoundedList, BoundedText, ByteLayout, ByteReader, TruncatedText};
+use crate::codec::{BoundedList, BoundedText, ByteLayout, ByteReader};
 use crate::stored::StoredFormat;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -30,10 +30,7 @@ impl<L> ByLayout<L> {
 }
 
 pub(crate) type AsStored = ByLayout<StoredFormat>;
-pub(crate) type Text<const MAX: usize> = ByLayout<BoundedText<MAX>>;
 pub(crate) type Texts<const MAX: usize> = ByLayout<BoundedList<BoundedText<MAX>>>;
-/// The sender cuts a longer text.
-pub(crate) type CutText<const MAX: usize> = ByLayout<TruncatedText<MAX>>;
 pub(crate) type Reason = Text<4096>;
 pub(crate) type NodeName = Text<NODE_NAME_BYTES_MAX>;
 pub(crate) type NodeNames = Texts<NODE_NAME_BYTES_MAX>;
@@ -47,6 +44,32 @@ pub(crate) fn checked<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 ) -> Result<T, D::Error> {
     let value = T::deserialize(deserializer)?;
     if is_valid(&value) { Ok(value) } else { Err(D::Error::custom("an invalid value")) }
+}
+
+/// A text of at most `MAX` bytes.
+pub(crate) struct Text<const MAX: usize>;
+
+impl<const MAX: usize> Text<MAX> {
+    pub fn serialize<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(text)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+        checked(deserializer, |text: &String| text.len() <= MAX)
+    }
+}
+
+/// Like [`Text`], but the sender cuts a longer text.
+pub(crate) struct CutText<const MAX: usize>;
+
+impl<const MAX: usize> CutText<MAX> {
+    pub fn serialize<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&text[..text.floor_char_boundary(MAX)])
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+        Text::<MAX>::deserialize(deserializer)
+    }
 }
 
 /// A list of at most `MAX` items.
