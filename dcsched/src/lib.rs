@@ -10,3 +10,12 @@ pub mod sim;
 pub mod site_policy;
 pub mod smtp;
 pub mod vouch;
+
+/// Runs the scheduler until a signal ends it.
+pub fn run(options: daemon::DaemonOptions) -> Result<(), daemon::DaemonError> {
+    let start = daemon::DaemonStartup::new(options)?;
+    match start.config.failover.clone() {
+        Some(settings) => failover::run(start, &settings),
+        None => daemon::run_alone(start),
+    }
+}

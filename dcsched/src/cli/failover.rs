@@ -6,8 +6,10 @@ use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{FromClient, ToClient};
 use dc_model::exit;
 use dc_sys::files::escaped;
+use dcsched::daemon::replication::log::ETCD_FULL_MESSAGE;
+use dcsched::daemon::replication::member::FailoverMember;
 use dcsched::daemon::{self, DaemonOptions, DaemonSettings};
-use dcsched::failover::{self, FailoverMember, retry_etcd_request};
+use dcsched::failover::{self, retry_etcd_request};
 use dcsched_core::failover::{LeaderTerm, member_statuses};
 use std::io::Write;
 use std::path::PathBuf;
@@ -95,7 +97,7 @@ fn print_status(member: &mut FailoverMember, out: &mut dyn Write) -> Result<u8, 
     }
     if !leads {
         let is_full = retry_etcd_request(|| member.log.is_full()).unwrap_or(false);
-        let why = if is_full { format!("; {}", failover::ETCD_FULL_MESSAGE) } else { String::new() };
+        let why = if is_full { format!("; {}", ETCD_FULL_MESSAGE) } else { String::new() };
         print_notice(&format!("no member leads; the last leader was {}{why}", escaped(&head.member)));
     }
     Ok(u8::from(!leads))

@@ -21,6 +21,6 @@ pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
     let options = DaemonOptions { config: args.config };
     dc_config::log::init_logging();
     let failed = |failed: daemon::DaemonError| CliError::WithStatus(failed.status(), failed.to_string());
-    daemon::run(options).map_err(failed)?;
+    dcsched::run(options).map_err(failed)?;
     Ok(exit::OK)
 }

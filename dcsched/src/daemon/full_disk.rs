@@ -2,9 +2,9 @@
 
 use crate::daemon::error::DaemonError;
 use crate::daemon::journal::open::open_journal_store;
+use crate::daemon::net::standby_listener::StandbyListener;
 use crate::daemon::settings::DaemonSettings;
 use crate::daemon::signals::{DaemonSignals, SignalAction};
-use crate::failover::standby_listener::StandbyListener;
 use dc_net::ClusterId;
 use dcsched_store::{JournalStore, RecoveredState, StoreError};
 use nix::poll::{PollFd, PollFlags, poll};

@@ -5,8 +5,8 @@ use crate::daemon::clock;
 use crate::daemon::error::DaemonError;
 use crate::daemon::journal::{JournalBackpressure, SchedulerJournal};
 use crate::daemon::net::connections::{ConnectionId, Connections};
-use crate::failover::keys::{KEY_FILE_CHANGE_RECORD_TYPE, ReplicatedKeyFiles};
-use crate::failover::leader::FailoverLeader;
+use crate::daemon::replication::keys::{KEY_FILE_CHANGE_RECORD_TYPE, ReplicatedKeyFiles};
+use crate::daemon::replication::leader::FailoverLeader;
 use dc_model::Tick;
 use dc_model::cluster::query::members::FailoverMemberRow;
 use dc_net::{JoinGrant, JoinRefusal};
@@ -229,7 +229,7 @@ impl DaemonLeadership {
 
     /// Why new jobs are refused, if a lagging standby has filled the etcd log.
     pub(super) fn etcd_log_full_reason(&self) -> Option<String> {
-        self.leader.status().blocked_by.as_deref().map(crate::failover::lagging_standby_message)
+        self.leader.status().blocked_by.as_deref().map(crate::daemon::replication::lagging_standby_message)
     }
 
     /// Starts a hand-over to `to`, or to any ready standby if it is empty. Returns the next leader's name.

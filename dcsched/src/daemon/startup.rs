@@ -60,12 +60,8 @@ fn system_error(error: impl Into<std::io::Error>) -> DaemonError {
     DaemonError::System(error.into().to_string())
 }
 
-/// Runs the scheduler until a signal ends it.
-pub fn run(options: DaemonOptions) -> Result<(), DaemonError> {
-    let mut start = DaemonStartup::new(options)?;
-    if let Some(failover) = start.config.failover.clone() {
-        return crate::failover::run(start, &failover);
-    }
+/// Runs a scheduler without fail-over until a signal ends it.
+pub(crate) fn run_alone(mut start: DaemonStartup) -> Result<(), DaemonError> {
     let Some(opened) = open_store_when_there_is_room(&start.settings, &mut start.signals)? else {
         return Ok(());
     };

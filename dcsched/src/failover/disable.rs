@@ -1,9 +1,9 @@
 //! Turns fail-over off: one member takes the rest of the log and ends it, so that no other member can lead.
 
-use super::log::{EtcdLogError, HeadSwapOutcome};
 use super::log_follower::{DATABASE_LOCKED_MESSAGE, LogFollower, LogPollOutcome};
-use super::member::FailoverMember;
 use super::standby_state::StandbyState;
+use crate::daemon::replication::log::{EtcdLogError, HeadSwapOutcome};
+use crate::daemon::replication::member::FailoverMember;
 use crate::daemon::{DaemonError, DaemonSettings, clock};
 use dcsched_core::failover::{LeaderTerm, LocalJournalState, LogHead, LogPoint};
 use dcsched_store::{EPOCH_RECORD_TYPE, epoch_payload};

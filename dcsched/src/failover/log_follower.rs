@@ -1,8 +1,9 @@
 //! Reads the log into a standby's copy, and claims the leadership when the core's rules allow it.
 
-use super::log::{EtcdLogEntry, EtcdLogError, HeadSwapOutcome, log_entry_bytes};
-use super::member::FailoverMember;
 use super::standby_state::{AppendOutcome, StandbyState};
+use crate::daemon::replication::leader::LeadershipClaim;
+use crate::daemon::replication::log::{EtcdLogEntry, EtcdLogError, HeadSwapOutcome, log_entry_bytes};
+use crate::daemon::replication::member::FailoverMember;
 use crate::daemon::{DaemonError, clock};
 use dc_model::Tick;
 use dcsched_core::failover::{CommitSpan, LogHead, LogPoint, Standby, StandbyFault, StandbyStep};
@@ -29,14 +30,6 @@ pub enum LogPollOutcome {
     NoAnswer(EtcdLogError),
     /// The next record has to wait until another process unlocks the accounting database.
     DatabaseLocked,
-}
-
-/// A standby's claim to the leadership, once etcd has confirmed it.
-pub struct LeadershipClaim {
-    pub head: LogHead,
-    pub sent: Tick,
-    /// The boot ID and the offset in ns of the scheduler's time axis.
-    pub axis: ([u8; 16], u64),
 }
 
 pub struct LogFollower {

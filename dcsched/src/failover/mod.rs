@@ -2,26 +2,19 @@
 //! when it takes over. A leader that steps down executes itself again, since its memory holds decisions that were
 //! never committed. The rules are in `dcsched_core::failover` and docs/design/failover-states.md.
 
-mod compaction;
 mod disable;
-pub(crate) mod keys;
-pub(crate) mod leader;
-mod log;
 mod log_follower;
-mod maintenance;
-mod member;
 mod standby;
-pub mod standby_listener;
 mod standby_state;
 
 pub use disable::{force_failover_off, retry_etcd_request, turn_off_failover};
-pub use log::ETCD_FULL_MESSAGE;
-pub use member::FailoverMember;
 
+use crate::daemon::replication::leader::{EtcdMirror, FailoverLeader};
+use crate::daemon::replication::maintenance;
+use crate::daemon::replication::member::FailoverMember;
 use crate::daemon::{DaemonError, DaemonLeadership, DaemonStartup, MetricsServer, OpenedSchedulerState};
 use dc_config::FailoverSettings;
 use dcsched_store::JournalStore;
-use leader::{EtcdMirror, FailoverLeader};
 use log_follower::LogFollower;
 use nix::errno::Errno;
 use standby_state::StandbyState;
@@ -29,13 +22,6 @@ use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
 use tracing::{info, warn};
-
-/// Returns the message that refuses new jobs while the etcd log is full because standby `member` lags behind.
-pub(crate) fn lagging_standby_message(member: &str) -> String {
-    format!(
-        "no new jobs are taken: standby {member} is too far behind; repair it, or run dcsched failover forget {member}"
-    )
-}
 
 /// Runs dcsched as a member of a fail-over, first as a standby and then perhaps as the leader, until a signal ends it.
 pub(crate) fn run(mut start: DaemonStartup, failover: &FailoverSettings) -> Result<(), DaemonError> {

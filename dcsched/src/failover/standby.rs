@@ -1,8 +1,9 @@
 //! The loop of a member that does not lead: follows the log, turns connections away, and serves its metrics.
 
-use super::log::EtcdLogError;
-use super::log_follower::{DATABASE_LOCKED_MESSAGE, LeadershipClaim, LogFollower, LogPollOutcome};
-use super::standby_listener::StandbyListener;
+use super::log_follower::{DATABASE_LOCKED_MESSAGE, LogFollower, LogPollOutcome};
+use crate::daemon::net::standby_listener::StandbyListener;
+use crate::daemon::replication::leader::LeadershipClaim;
+use crate::daemon::replication::log::EtcdLogError;
 use crate::daemon::{
     DaemonError, DaemonSettings, DaemonSignals, MetricsServer, SignalAction, clock, cluster_id,
 };

@@ -1,7 +1,7 @@
 //! A standby's copy of the leader's state: the journal, the state in memory, the accounting database and the key files.
 
-use super::keys::ReplicatedKeyFiles;
-use super::log::EtcdLogEntry;
+use crate::daemon::replication::keys::ReplicatedKeyFiles;
+use crate::daemon::replication::log::EtcdLogEntry;
 use crate::daemon::{
     DaemonError, DaemonSettings, JournalReplay, UnwrittenJobs, format_db_error, is_snapshot_due,
     store_options,

@@ -8,3 +8,4 @@ pub(super) mod enrol;
 pub(crate) mod listeners;
 pub(super) mod peers;
 pub(super) mod poller;
+pub(crate) mod standby_listener;

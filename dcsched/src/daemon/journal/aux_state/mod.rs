@@ -43,7 +43,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         DELIVERED_SIGNALS_RECORD_TYPE => Some("delivered-signals"),
         alarms::ALARM_RECORD_TYPE => Some("alarm"),
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
-        crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
+        crate::daemon::replication::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
         _ if record::HISTORY_RECORD_KINDS.contains(&kind) => Some("history"),
         _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => Some("books"),
         _ => None,

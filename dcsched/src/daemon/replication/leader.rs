@@ -1,7 +1,6 @@
 //! The leader's side of the log: commits the journal's records to etcd, and knows whether it may still act.
 
 use super::log::{EtcdLog, EtcdLogEntry, HeadSwapOutcome, log_entry_bytes};
-use super::log_follower::LeadershipClaim;
 use super::member::FailoverMember;
 use crate::daemon::clock;
 use dc_model::Tick;
@@ -11,6 +10,14 @@ use dcsched_store::{JournalMirror, PAYLOAD_BYTES_MAX};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracing::debug;
+
+/// A standby's claim to the leadership, once etcd has confirmed it.
+pub struct LeadershipClaim {
+    pub head: LogHead,
+    pub sent: Tick,
+    /// The boot ID and the offset in ns of the scheduler's time axis.
+    pub axis: ([u8; 16], u64),
+}
 
 /// Limit on the bytes of journal records in one commit to etcd. A commit of a single record may exceed it. etcd refuses
 /// requests above 1.5 MiB.

@@ -1,8 +1,8 @@
 //! Refuses connections while this member is not the leader. The handshake says so, which sends a client or node on to
 //! the next address before its first request. A text follows, which older releases show too.
 
-use crate::daemon::DaemonSettings;
 use crate::daemon::net::listeners::SchedulerListeners;
+use crate::daemon::settings::DaemonSettings;
 use dc_leader::now_ns;
 use dc_net::{
     AcceptError, ClusterId, LinkConn, LinkSession, LocalSocketError, NotLeaderReason, StreamSocket,

@@ -1,7 +1,7 @@
 //! Copies the files of peers and tokens to the standbys, as records of the journal. A leader begins with each whole
 //! file, which undoes what an earlier leader changed but never committed; after that it sends changed lines.
 
-use crate::daemon::DaemonSettings;
+use crate::daemon::settings::DaemonSettings;
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::layouts;
 use dc_net::{ReplicatedTextFile, UntrustedFileError};

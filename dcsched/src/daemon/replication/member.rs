@@ -1,7 +1,8 @@
 //! This scheduler as a fail-over member: its name, its etcd client, and the report that it publishes.
 
 use super::log::{EtcdLog, EtcdLogError};
-use crate::daemon::{self, DaemonOptions, clock};
+use crate::daemon::clock;
+use crate::daemon::settings::{DaemonOptions, load_config};
 use dc_cli::zone::local_now;
 use dc_config::{FailoverSettings, SiteConfig};
 use dc_model::Tick;
@@ -81,7 +82,7 @@ impl FailoverMember {
             return;
         }
         self.reread_due = now + CONFIG_RELOAD_INTERVAL_NS;
-        let Ok(config) = daemon::load_config(&self.options) else { return };
+        let Ok(config) = load_config(&self.options) else { return };
         self.settings_digest = shared_settings_digest(&config);
         if let Some(failover) = &config.failover {
             self.log.etcd.set_endpoints(etcd_endpoints_nearest_first(failover, &self.name));

@@ -3,7 +3,7 @@
 use super::*;
 use std::fmt::Debug;
 
-const FORMAT_DOC: &str = include_str!("../../../docs/formats/journal-format.md");
+const FORMAT_DOC: &str = include_str!("../../../../docs/formats/journal-format.md");
 
 fn check_documented_encoding<T: PartialEq + Debug>(name: &str, value: &T)
 where
