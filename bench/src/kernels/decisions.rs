@@ -5,7 +5,7 @@ use crate::statistics::SortedSample;
 use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId, Topology};
 use dcsched::daemon::HugePageCollapser;
 use dcsched_core::cluster::{
@@ -180,7 +180,7 @@ impl DecisionBench {
             // A pseudo-random choice, so that nodes become free in no particular order.
             let at = (done as usize).wrapping_mul(7919) % self.running.len();
             let (node, job, subtask, attempt) = self.running.swap_remove(at);
-            let report = Box::new(FromStarter::Ended {
+            let report = Box::new(FromStarter::Ended(EndReport {
                 subtask,
                 attempt,
                 outcome: Outcome::Exited(0),
@@ -191,7 +191,7 @@ impl DecisionBench {
                 result: None,
                 oom_seen: false,
                 usage: Default::default(),
-            });
+            }));
             let Some(job) = self.uuids.get(&job).copied() else { continue };
             done += 1;
             self.now_ns += RAN_NS / u64::from(NODES * CORES);

@@ -23,7 +23,7 @@ mod to_starter;
 
 pub use fence::{MpiFence, MpiFenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, write_frame};
-pub use from_starter::{AttemptUsage, FileFootprint, FromStarter, RankWork};
+pub use from_starter::{AttemptUsage, EndReport, FileFootprint, FromStarter, RankWork};
 pub use output::{LINE_BYTES_MAX, OutputFrame};
 pub use placement::StarterPlacement;
 pub use resources::{EnforcedLimits, HostGpu, HostGpuDetails, LaunchResources, ScriptMemory, StarterHost};

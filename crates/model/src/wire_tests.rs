@@ -144,17 +144,19 @@ fn sample_fence() -> MpiFence {
 
 fn sample_from_starter_messages() -> Vec<FromStarter> {
     let (subtask, attempt) = (SubtaskId(4), Attempt(2));
-    let ended = |outcome| FromStarter::Ended {
-        subtask,
-        attempt,
-        outcome,
-        ran_ns: 12,
-        stopped: false,
-        checkpoint: Some(Restart { attempt, step: 5 }),
-        progress_cells: 8,
-        result: Some(ResultMeta { len: 800, crc: 0xdead_beef }),
-        oom_seen: true,
-        usage: AttemptUsage { cpu_us: 1, peak_bytes: 2, checkpointed_ns: 3, ..AttemptUsage::default() },
+    let ended = |outcome| {
+        FromStarter::Ended(EndReport {
+            subtask,
+            attempt,
+            outcome,
+            ran_ns: 12,
+            stopped: false,
+            checkpoint: Some(Restart { attempt, step: 5 }),
+            progress_cells: 8,
+            result: Some(ResultMeta { len: 800, crc: 0xdead_beef }),
+            oom_seen: true,
+            usage: AttemptUsage { cpu_us: 1, peak_bytes: 2, checkpointed_ns: 3, ..AttemptUsage::default() },
+        })
     };
     let known = |phase, from| StarterAttempt {
         subtask,

@@ -8,7 +8,7 @@ use super::{NodeDaemon, NodeSettings, NodeStateDir, NodeSystem, WorkerMessage};
 use crate::data::copies::{CopyEvent, CopyService, CopyStore, CopyTarget, FinishedResult};
 use crate::data::nodes::KnownNodes;
 use dc_config::{CheckpointStorage, PartnerSetting};
-use dc_model::wire::{AttemptLaunch, FromStarter, ToStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_starter::client::NodeJobDirs;
 use dc_sys::mailbox::Mailbox;
@@ -175,7 +175,9 @@ impl NodeSystem {
 
     /// Queues a successful attempt's result for copying, or records a failed attempt.
     pub(super) fn record_attempt_end(&mut self, job: JobUuid, report: &FromStarter) {
-        let FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, .. } = *report else { return };
+        let FromStarter::Ended(EndReport { subtask, attempt, outcome, ran_ns, stopped, .. }) = *report else {
+            return;
+        };
         if outcome.is_success() {
             self.copies.on_result(job, FinishedResult { subtask, attempt, ran_ns });
         } else if !stopped && !outcome.is_start_failure() && !outcome.is_spool_failure() {

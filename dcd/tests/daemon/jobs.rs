@@ -2,7 +2,7 @@
 
 use crate::cluster::*;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::{EndReport, FromStarter, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dc_test_support::process::is_alive;
 
@@ -20,7 +20,7 @@ fn job_opens_runs_and_closes() {
     let mut seen = Vec::new();
     while seen.len() < 2 {
         let (starter, seq, report) = session.report(job.uuid);
-        if let FromStarter::Ended { subtask, outcome, .. } = report {
+        if let FromStarter::Ended(EndReport { subtask, outcome, .. }) = report {
             seen.push((subtask.0, outcome));
         }
         session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
@@ -170,7 +170,7 @@ fn synthetic_bindings_are_exported_but_not_applied() {
             FromStarter::BindingChanged { .. } | FromStarter::Notice { .. } => {
                 panic!("nothing was to be bound")
             }
-            FromStarter::Ended { outcome, .. } => break assert_eq!(outcome, Outcome::Exited(0)),
+            FromStarter::Ended(EndReport { outcome, .. }) => break assert_eq!(outcome, Outcome::Exited(0)),
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::cluster::*;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{JobUuid, Outcome};
 use dc_test_support::process::is_alive;
 use dc_test_support::sample::unique_job_uuid;
@@ -23,7 +23,7 @@ fn collect_outcomes(
 ) -> Vec<(u32, Outcome)> {
     let mut seen = std::collections::BTreeMap::new();
     while seen.len() < count {
-        if let (_, _, FromStarter::Ended { subtask, outcome, .. }) = session.report(job)
+        if let (_, _, FromStarter::Ended(EndReport { subtask, outcome, .. })) = session.report(job)
             && let Some(before) = seen.insert(subtask.0, outcome)
         {
             assert_eq!(before, outcome, "subtask {subtask}");
@@ -282,7 +282,7 @@ fn repeated_dcd_kills_run_each_subtask_once() {
         random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         for message in session.idle(Duration::from_millis(u64::from(random >> 25))) {
             let FromNode::Report { starter, seq, frame, .. } = message else { continue };
-            if let FromStarter::Ended { subtask, outcome, .. } = read(&frame) {
+            if let FromStarter::Ended(EndReport { subtask, outcome, .. }) = read(&frame) {
                 ended.insert(subtask.0, outcome);
             }
             if round % 2 == 0 {
@@ -309,7 +309,7 @@ fn repeated_dcd_kills_run_each_subtask_once() {
     }
     while ended.len() < next as usize {
         let (starter, seq, report) = session.report(job.uuid);
-        if let FromStarter::Ended { subtask, outcome, .. } = report {
+        if let FromStarter::Ended(EndReport { subtask, outcome, .. }) = report {
             ended.insert(subtask.0, outcome);
         }
         session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });

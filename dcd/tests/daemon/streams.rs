@@ -68,7 +68,7 @@ fn output_is_served_over_tls_to_a_trusted_key() {
     assert_eq!(text[&(0, true)], "err\n");
     assert_eq!(text[&(1, false)], "1\n");
     for _ in 0..2 {
-        while !matches!(session.report(job.uuid).2, FromStarter::Ended { .. }) {}
+        while !matches!(session.report(job.uuid).2, FromStarter::Ended(_)) {}
     }
     // All output is acknowledged: the job closes at once, and the node says that there is no more output.
     let started_at = Instant::now();

@@ -1,7 +1,7 @@
 //! Checkpoints and results in the starter: where an attempt restarts from, what it left, what is pruned.
 
 use crate::harness::{StarterHarness, proc, shell_launch};
-use dc_model::wire::{AttemptLaunch, FromStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter};
 use dc_model::{Attempt, Outcome, Restart, ResultMeta, SubtaskId};
 use dc_spool::checkpoint::{CheckpointStore, Region};
 use dc_spool::progress::ProgressSlots;
@@ -58,7 +58,7 @@ fn run_and_observe(
     let from = started_from(job);
     let text = job.text(SUBTASK.0, false);
     let left = job.wait_for(|m| match m {
-        FromStarter::Ended { checkpoint, .. } => Some(*checkpoint),
+        FromStarter::Ended(EndReport { checkpoint, .. }) => Some(*checkpoint),
         _ => None,
     });
     (from, text.lines().map(str::to_owned).collect(), left)
@@ -125,7 +125,7 @@ fn failed_attempt_reports_its_newest_valid_checkpoint() {
     damage(&job, restart_at(1, 8));
     std::fs::write(fifo, "\n").unwrap();
     let left = job.wait_for(|m| match m {
-        FromStarter::Ended { checkpoint, .. } => Some(*checkpoint),
+        FromStarter::Ended(EndReport { checkpoint, .. }) => Some(*checkpoint),
         _ => None,
     });
     assert_eq!(left, Some(restart_at(1, 7)), "its newest valid one");
@@ -176,7 +176,7 @@ fn end_report_includes_result_and_progress() {
     writer.finish().unwrap();
     std::fs::write(&fifo, "\n").unwrap();
     let reported = job.wait_for(|m| match m {
-        FromStarter::Ended { outcome, progress_cells, result, .. } => {
+        FromStarter::Ended(EndReport { outcome, progress_cells, result, .. }) => {
             Some((*outcome, *progress_cells, *result))
         }
         _ => None,

@@ -262,7 +262,9 @@ fn attempts_of_one_subtask_never_overlap() {
     job.launch(again);
     let first = job.wait_for(|m| match m {
         dc_model::wire::FromStarter::Started { .. } => Some(None),
-        dc_model::wire::FromStarter::Ended { attempt, outcome, .. } => Some(Some((attempt.0, *outcome))),
+        dc_model::wire::FromStarter::Ended(dc_model::wire::EndReport { attempt, outcome, .. }) => {
+            Some(Some((attempt.0, *outcome)))
+        }
         _ => None,
     });
     assert_eq!(first, Some((1, Outcome::Signalled(9))), "the older attempt ends before the newer one starts");

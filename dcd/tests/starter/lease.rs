@@ -5,7 +5,7 @@ use crate::harness::{DEADLINE, proc, shell_launch};
 use dc_host::process::children;
 use dc_host::process::syscalls::signal_process;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
-use dc_model::wire::{AttemptLaunch, FromStarter, StarterAttemptPhase, ToStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter, StarterAttemptPhase, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dc_starter::client;
 use dc_starter::client::{StarterDisconnect, StarterLiveness};
@@ -271,7 +271,8 @@ fn rank_that_exited_before_expiry_keeps_its_outcome() {
     job.lease(Duration::from_millis(1));
     let reported = job.wait_for(|event| match event {
         client::StarterControlEvent::Report {
-            report: FromStarter::Ended { outcome, stopped, .. }, ..
+            report: FromStarter::Ended(EndReport { outcome, stopped, .. }),
+            ..
         } => Some((*outcome, *stopped)),
         _ => None,
     });

@@ -1,7 +1,7 @@
 //! Processes that ranks leave running: they may finish their work, and are killed and named if they do not.
 
 use crate::harness::{StarterHarness, proc};
-use dc_model::wire::{FromStarter, OutputSink, StreamPlan};
+use dc_model::wire::{EndReport, FromStarter, OutputSink, StreamPlan};
 use dc_model::{LaunchStage, Outcome};
 use dc_test_support::process;
 use nix::sys::stat::Mode;
@@ -23,7 +23,7 @@ fn notice(job: &mut StarterHarness) -> String {
 
 fn result_len(job: &mut StarterHarness, subtask: u32) -> (Outcome, Option<u64>) {
     job.wait_for(|m| match m {
-        FromStarter::Ended { subtask: s, outcome, result, .. } if s.0 == subtask => {
+        FromStarter::Ended(EndReport { subtask: s, outcome, result, .. }) if s.0 == subtask => {
             Some((*outcome, result.map(|meta| meta.len)))
         }
         _ => None,
@@ -72,7 +72,7 @@ fn cores_are_freed_before_the_result_is_durable() {
     job.wait_for(|m| {
         match m {
             FromStarter::Vacated { subtask, .. } => reported.push(("vacated", subtask.0)),
-            FromStarter::Ended { subtask, .. } => reported.push(("ended", subtask.0)),
+            FromStarter::Ended(EndReport { subtask, .. }) => reported.push(("ended", subtask.0)),
             _ => {}
         }
         (reported.iter().filter(|(what, _)| *what == "ended").count() == 2).then_some(())

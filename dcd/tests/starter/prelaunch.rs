@@ -4,7 +4,7 @@
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_host::process::children;
 use dc_host::process::syscalls::signal_process;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
 use dc_test_support::process;
 use nix::unistd::Pid;
@@ -156,7 +156,9 @@ fn prelaunched_attempt_with_offline_cpus_runs_unbound() {
     release(&job);
     let reported = job.wait_for(|message| match message {
         FromStarter::BindingChanged { subtask, .. } => Some(*subtask),
-        FromStarter::Ended { subtask: SubtaskId(1), outcome, .. } => panic!("not reported: {outcome}"),
+        FromStarter::Ended(EndReport { subtask: SubtaskId(1), outcome, .. }) => {
+            panic!("not reported: {outcome}")
+        }
         _ => None,
     });
     assert_eq!(reported, SubtaskId(1));

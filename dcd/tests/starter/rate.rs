@@ -2,7 +2,7 @@
 //! `cargo test --release -p dcd --test starter -- --ignored --nocapture rate::`
 
 use crate::harness::{StarterHarness, shell_launch};
-use dc_model::wire::{AttemptLaunch, FromStarter, ToStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter, ToStarter};
 use dc_model::{Outcome, SubtaskId};
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, posix_spawn};
 use std::time::Instant;
@@ -77,7 +77,7 @@ fn starter_rate() -> f64 {
     (0..IN_FLIGHT).for_each(|i| job.send(&launch(i)));
     let (mut launched, mut ended) = (IN_FLIGHT, 0);
     while ended < LAUNCHES {
-        if let FromStarter::Ended { outcome, .. } = job.message() {
+        if let FromStarter::Ended(EndReport { outcome, .. }) = job.message() {
             assert_eq!(outcome, Outcome::Exited(0));
             ended += 1;
             if launched < LAUNCHES {

@@ -4,7 +4,9 @@ use crate::harness::served::{
     LONG_LEASE, STARTER_EXE, ServingStarterHarness, StarterCloseGuard, hello, job_dir, output_event,
 };
 use crate::harness::{DEADLINE, proc, shell_launch};
-use dc_model::wire::{FromStarter, OutputFrame, OutputPosition, OutputSink, StarterAttemptPhase, ToStarter};
+use dc_model::wire::{
+    EndReport, FromStarter, OutputFrame, OutputPosition, OutputSink, StarterAttemptPhase, ToStarter,
+};
 use dc_model::{JobUuid, Outcome};
 use dc_starter::client;
 use dc_starter::client::{
@@ -272,7 +274,7 @@ impl TestJobLeader {
         let Some(ReportCursor { starter_inc, .. }) = control.cursor() else { return };
         let StarterControlEvent::Report { seq, report } = event else { return };
         match report {
-            FromStarter::Ended { subtask, outcome, stopped, .. } => {
+            FromStarter::Ended(EndReport { subtask, outcome, stopped, .. }) => {
                 assert!(!stopped);
                 let Outcome::Exited(status) = outcome else { panic!("{outcome:?}") };
                 writeln!(self.log, "E {starter_inc} {seq} {} {status}", subtask.0).unwrap();

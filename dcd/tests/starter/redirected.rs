@@ -2,7 +2,9 @@
 
 use crate::harness::{StarterHarness, shell_launch};
 use dc_model::job::StdinSource;
-use dc_model::wire::{AttemptLaunch, FromStarter, InputContinuation, OutputSink, StreamPlan, ToStarter};
+use dc_model::wire::{
+    AttemptLaunch, EndReport, FromStarter, InputContinuation, OutputSink, StreamPlan, ToStarter,
+};
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId};
 use dc_test_support::process;
 
@@ -94,7 +96,7 @@ fn output_becomes_the_result() {
     let mut job = job(StreamPlan { stdout: OutputSink::Result, ..StreamPlan::default() });
     let result = |job: &mut StarterHarness| {
         job.wait_for(|message| match message {
-            FromStarter::Ended { outcome, result, .. } => Some((*outcome, *result)),
+            FromStarter::Ended(EndReport { outcome, result, .. }) => Some((*outcome, *result)),
             _ => None,
         })
     };

@@ -7,7 +7,7 @@ use crate::harness::served::{
 use crate::harness::{DEADLINE, proc, shell_launch};
 use dc_model::job::StdinSource;
 use dc_model::wire::{
-    FromStarter, OutputPosition, StarterAttemptPhase, StarterConnectionKind, StreamPlan, ToStarter,
+    EndReport, FromStarter, OutputPosition, StarterAttemptPhase, StarterConnectionKind, StreamPlan, ToStarter,
 };
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dc_starter::client;
@@ -82,7 +82,7 @@ fn client_that_resumes_gets_each_report_once() {
     let mut seen = Vec::new();
     loop {
         match job.read_event().unwrap() {
-            StarterControlEvent::Report { report: FromStarter::Ended { subtask, .. }, .. } => {
+            StarterControlEvent::Report { report: FromStarter::Ended(EndReport { subtask, .. }), .. } => {
                 seen.push(subtask.0);
                 break;
             }
@@ -128,9 +128,10 @@ fn repeated_commands_are_idempotent() {
     for _ in 0..2 {
         job.run(0, &count);
         let again = job.wait_for(|event| match event {
-            StarterControlEvent::RepeatedReport { seq, report: FromStarter::Ended { outcome, .. } } => {
-                Some((*seq, *outcome))
-            }
+            StarterControlEvent::RepeatedReport {
+                seq,
+                report: FromStarter::Ended(EndReport { outcome, .. }),
+            } => Some((*seq, *outcome)),
             _ => None,
         });
         assert_eq!(again, (end.0, Outcome::Exited(3)));

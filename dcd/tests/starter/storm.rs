@@ -9,7 +9,7 @@ use dc_host::process::children;
 use dc_host::process::syscalls::signal_process;
 use dc_model::job::StdinSource;
 use dc_model::wire::{
-    AttemptLaunch, FromStarter, InputContinuation, OutputFrame, OutputSink, StreamPlan, ToStarter,
+    AttemptLaunch, EndReport, FromStarter, InputContinuation, OutputFrame, OutputSink, StreamPlan, ToStarter,
 };
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, SubtaskId};
 use dc_test_support::random::TestRng;
@@ -271,7 +271,7 @@ impl StarterStressTest {
                 assert!(!it.started && it.ended.is_none(), "{key:?} starts once, before its end");
                 it.started = true;
             }
-            FromStarter::Ended { subtask, attempt, outcome, stopped, result, .. } => {
+            FromStarter::Ended(EndReport { subtask, attempt, outcome, stopped, result, .. }) => {
                 let key = (subtask.0, attempt.0);
                 let it = self.all.get_mut(&key).expect("a launched attempt's end");
                 assert!(it.ended.is_none(), "{key:?} ends once");

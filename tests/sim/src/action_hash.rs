@@ -7,7 +7,7 @@ use dc_job::core_pool::RankPlacement;
 use dc_model::cluster::occupancy::OccupancyOrder;
 use dc_model::codec::{ByteLayout, ByteWriter};
 use dc_model::stored::StoredFormat;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, SubtaskId, Tick};
 use dcsched::daemon::journal::records;
 use dcsched_core::cluster::{ClusterAction, ProviderCommand};
@@ -49,7 +49,7 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
     match action {
         ClusterAction::DeferredEnd { usage, outcome, ran_ns } => {
             // The usage and the outcome are stored only as parts of a report.
-            let report = FromStarter::Ended {
+            let report = FromStarter::Ended(EndReport {
                 subtask: SubtaskId(0),
                 attempt: Attempt(0),
                 outcome: *outcome,
@@ -60,7 +60,7 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
                 result: None,
                 oom_seen: false,
                 usage: *usage,
-            };
+            });
             writer.u8(1);
             dc_starter::client::saved_ends::encode(&report, &mut writer.bytes);
         }

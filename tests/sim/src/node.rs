@@ -12,7 +12,7 @@ use crate::violation::ClusterViolation;
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
 use dc_model::cluster::{FromNode, ToNode};
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{JobUuid, Tick, Topology};
 use dcd::daemon::agent::{InheritedStarter, NodeAgent};
 use dcsched::sim::SimRng;
@@ -452,7 +452,7 @@ impl ClusterSimulation {
     pub fn excuse_unsaved(&mut self, at: usize, job: JobUuid) {
         let ends = &self.nodes[at].machine.directories[&job].ends;
         self.checker.excuse_attempts(|key, run| {
-let is_it = |end: &FromStarter| matches!(*end, FromStarter::Ended { subtask, attempt, .. } if (key.0, subtask, attempt) == key);
+let is_it = |end: &FromStarter| matches!(*end, FromStarter::Ended(EndReport { subtask, attempt, .. }) if (key.0, subtask, attempt) == key);
 (key.0, run.node) == (job_index(job), at) && !ends.iter().any(is_it) });
     }
 }

@@ -7,7 +7,7 @@ use crate::starter::{SimStarter, SimStarterContext};
 use crate::steps::{has_mpirun_aborted, random_step};
 use crate::violation::SimAttemptKey;
 use crate::work::SimSubmitCommand;
-use dc_model::wire::{AttemptLaunch, FromStarter, StarterAttempt, StarterAttemptPhase};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter, StarterAttempt, StarterAttemptPhase};
 use dc_model::{Attempt, LaunchStage, Outcome, ResultMeta, SubtaskId, Tick, exit};
 
 /// A script's end is saved if it is not acknowledged within this time.
@@ -238,7 +238,7 @@ impl SimStarter {
         let is_mistaken = cx.planted_bug == PlantedClusterBug::LateEndAccepted && cx.random.chance(100);
         let (subtask, attempt) = (launch.subtask, Attempt(launch.attempt.0 + u32::from(is_mistaken)));
         let result = outcome.is_success().then_some(ResultMeta { len: 1, crc: attempt.0 });
-        let report = FromStarter::Ended {
+        let report = FromStarter::Ended(EndReport {
             subtask,
             attempt,
             outcome,
@@ -249,7 +249,7 @@ impl SimStarter {
             result,
             oom_seen: false,
             usage: Default::default(),
-        };
+        });
         self.end_times.insert((subtask, attempt), cx.clock);
         self.send_report(report, Some(known_attempt(launch, StarterAttemptPhase::Ended)));
         if !stopped && cx.jobs[self.job].work.kind.is_script() {

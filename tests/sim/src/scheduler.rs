@@ -11,7 +11,7 @@ use crate::run::{ClusterSimulation, LEASE, MS, SimEvent, SimSchedulerEvent};
 use crate::violation::ClusterViolation;
 use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport, OccupancyState};
 use dc_model::cluster::{ClusterRecord, FromNode, MoveNote, ToNode};
-use dc_model::wire::{AttemptLaunch, FromStarter, GangLaunch, ToStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter, GangLaunch, ToStarter};
 use dc_model::{JobId, JobUuid, MpiFamily, NodeId, Tick};
 use dcsched_core::cluster::{
     Cluster, ClusterAction, ClusterEvent, DuplicateNode, NodeRegistration, SchedulingPolicy, SiteCalendar,
@@ -427,7 +427,9 @@ impl ClusterSimulation {
                 let Some(report) = read_report(&frame) else { panic!("an unreadable report: {frame:?}") };
                 self.trace(&report);
                 let ended = match report {
-                    FromStarter::Ended { subtask, attempt, .. } => Some((job_index(job), subtask, attempt)),
+                    FromStarter::Ended(EndReport { subtask, attempt, .. }) => {
+                        Some((job_index(job), subtask, attempt))
+                    }
                     _ => None,
                 };
                 let in_time =

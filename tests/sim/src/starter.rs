@@ -9,7 +9,7 @@ use crate::random_jobs::{SimJob, job_uuid};
 use crate::ranks::{SimProcess, known_attempt};
 use crate::run::{LEASE, SECOND, SIGKILL};
 use dc_model::lease::LeaseTerms;
-use dc_model::wire::{FromStarter, StarterAttempt, StarterAttemptPhase, StarterState, ToStarter};
+use dc_model::wire::{EndReport, FromStarter, StarterAttempt, StarterAttemptPhase, StarterState, ToStarter};
 use dc_model::{Attempt, SubtaskId, Tick};
 use dc_starter::client::StarterControlEvent;
 use dc_starter::rules;
@@ -172,7 +172,7 @@ impl SimStarter {
     }
 
     fn with_age(&self, mut report: FromStarter, clock: Tick) -> FromStarter {
-        if let FromStarter::Ended { subtask, attempt, usage, stopped: false, .. } = &mut report {
+        if let FromStarter::Ended(EndReport { subtask, attempt, usage, stopped: false, .. }) = &mut report {
             usage.age_ns = (clock - self.end_times[&(*subtask, *attempt)]) / SECOND * SECOND;
         }
         report

@@ -70,6 +70,27 @@ pub struct RankWork {
     pub saved_step: Option<u64>,
 }
 
+/// How an attempt has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EndReport {
+    pub subtask: SubtaskId,
+    pub attempt: Attempt,
+    pub outcome: Outcome,
+    /// From exec to end, in ns.
+    pub ran_ns: u64,
+    /// Whether dc had signalled the attempt before it ended.
+    pub stopped: bool,
+    /// The attempt's newest valid checkpoint, if any; not looked for after a success.
+    pub checkpoint: Option<Restart>,
+    /// Cells that the attempt reported as done.
+    pub progress_cells: u64,
+    /// The result that the attempt committed, if any.
+    pub result: Option<ResultMeta>,
+    /// Whether the kernel's OOM killer struck on this node meanwhile, perhaps at this attempt.
+    pub oom_seen: bool,
+    pub usage: AttemptUsage,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FromStarter {
     Ready {
@@ -94,24 +115,7 @@ pub enum FromStarter {
     },
     /// The attempt ended, and its process group is dead. If it could not be launched, no `Started` came
     /// before.
-    Ended {
-        subtask: SubtaskId,
-        attempt: Attempt,
-        outcome: Outcome,
-        /// From exec to end, in ns.
-        ran_ns: u64,
-        /// Whether dc had signalled the attempt before it ended.
-        stopped: bool,
-        /// The attempt's newest valid checkpoint, if any; not looked for after a success.
-        checkpoint: Option<Restart>,
-        /// Cells that the attempt reported as done.
-        progress_cells: u64,
-        /// The result that the attempt committed, if any.
-        result: Option<ResultMeta>,
-        /// Whether the kernel's OOM killer struck on this node meanwhile, perhaps at this attempt.
-        oom_seen: bool,
-        usage: AttemptUsage,
-    },
+    Ended(EndReport),
     /// The rank's CPUs differ from those it was given.
     BindingChanged {
         subtask: SubtaskId,
@@ -212,7 +216,7 @@ fn numbered_report<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Fro
     let is_numbered = |report: &_| {
         matches!(
             report,
-            Started { .. } | Ended { .. } | BindingChanged { .. } | Notice { .. } | CgroupCreated { .. }
+            Started { .. } | Ended(_) | BindingChanged { .. } | Notice { .. } | CgroupCreated { .. }
         )
     };
     checked(deserializer, is_numbered).map(Box::new)
@@ -226,7 +230,7 @@ impl FromStarter {
     /// Adds `ns` to the time since the attempt's end, if this is an `Ended` report.
     #[must_use]
     pub fn with_added_age(mut self, ns: u64) -> Self {
-        if let Self::Ended { usage, .. } = &mut self {
+        if let Self::Ended(EndReport { usage, .. }) = &mut self {
             usage.age_ns = usage.age_ns.saturating_add(ns);
         }
         self

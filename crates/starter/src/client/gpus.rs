@@ -8,7 +8,7 @@ use dc_host::cgroup::script::ScriptCgroup;
 use dc_model::job::Array;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{
-    FromStarter, HostGpu, ScriptMemory, StarterAttemptPhase, StarterHost, StarterState, ToStarter,
+    EndReport, FromStarter, HostGpu, ScriptMemory, StarterAttemptPhase, StarterHost, StarterState, ToStarter,
 };
 use dc_model::{Attempt, SubtaskId};
 use std::collections::BTreeMap;
@@ -105,7 +105,7 @@ impl GpuAccessController {
     }
 
     pub(super) fn on_report(&mut self, report: &FromStarter) {
-        if let FromStarter::Ended { subtask, attempt, .. } = report
+        if let FromStarter::Ended(EndReport { subtask, attempt, .. }) = report
             && let Some(gpus) = self.gpus_by_attempt.remove(&(*subtask, *attempt))
             && !gpus.is_empty()
         {

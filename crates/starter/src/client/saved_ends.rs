@@ -1,11 +1,11 @@
 //! The file in which a starter saves the unacknowledged end reports of scripts, so that they survive its death and a
-//! reboot. It has a frame for each, with the layout of [`SavedEnd`].
+//! reboot. It has a frame for each, with the layout of [`EndReport`].
 
 use super::NodeJobDir;
 use dc_model::codec::{ByteFormat, ByteLayout};
 use dc_model::stored::StoredFormat;
-use dc_model::wire::{AttemptUsage, FileFootprint, FrameBuffer, FromStarter, write_frame};
-use dc_model::{Attempt, Outcome, Restart, ResultMeta, SubtaskId};
+use dc_model::wire::{AttemptUsage, EndReport, FileFootprint, FrameBuffer, FromStarter, write_frame};
+use dc_model::{Outcome, ResultMeta};
 use dc_sys::files::{FileError, OpenDir};
 use std::io::Read;
 use std::path::Path;
@@ -16,25 +16,11 @@ const END_REPORTS_FILE_BYTES_MAX: u64 = 8 << 20;
 
 const FRAME_KIND: u8 = 0x43;
 
-/// The fields of [`FromStarter::Ended`].
-struct SavedEnd {
-    subtask: SubtaskId,
-    attempt: Attempt,
-    outcome: Outcome,
-    ran_ns: u64,
-    stopped: bool,
-    checkpoint: Option<Restart>,
-    progress_cells: u64,
-    result: Option<ResultMeta>,
-    oom_seen: bool,
-    usage: AttemptUsage,
-}
-
 struct EndsFormat;
 impl ByteFormat for EndsFormat {}
 
 dc_model::layouts! { EndsFormat;
-    struct SavedEnd { subtask, attempt, outcome, ran_ns, stopped, checkpoint, progress_cells, result, oom_seen, usage }
+    struct EndReport { subtask, attempt, outcome, ran_ns, stopped, checkpoint, progress_cells, result, oom_seen, usage }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }
@@ -47,60 +33,13 @@ dc_model::layouts! { EndsFormat;
 
 /// Appends the frame of an end report.
 pub fn encode(report: &FromStarter, out: &mut Vec<u8>) {
-    if let FromStarter::Ended {
-        subtask,
-        attempt,
-        outcome,
-        ran_ns,
-        stopped,
-        checkpoint,
-        progress_cells,
-        result,
-        oom_seen,
-        usage,
-    } = *report
-    {
-        let end = SavedEnd {
-            subtask,
-            attempt,
-            outcome,
-            ran_ns,
-            stopped,
-            checkpoint,
-            progress_cells,
-            result,
-            oom_seen,
-            usage,
-        };
-        write_frame(out, FRAME_KIND, |w| EndsFormat::put(&end, w));
+    if let FromStarter::Ended(end) = report {
+        write_frame(out, FRAME_KIND, |w| EndsFormat::put(end, w));
     }
 }
 
 fn decode(body: &[u8]) -> Option<FromStarter> {
-    let SavedEnd {
-        subtask,
-        attempt,
-        outcome,
-        ran_ns,
-        stopped,
-        checkpoint,
-        progress_cells,
-        result,
-        oom_seen,
-        usage,
-    } = EndsFormat::from_bytes(body).ok()?;
-    Some(FromStarter::Ended {
-        subtask,
-        attempt,
-        outcome,
-        ran_ns,
-        stopped,
-        checkpoint,
-        progress_cells,
-        result,
-        oom_seen,
-        usage,
-    })
+    EndsFormat::from_bytes(body).ok().map(FromStarter::Ended)
 }
 
 /// Durably replaces the file of saved end reports.
@@ -141,7 +80,7 @@ mod tests {
         let stored = data_encoding::HEXLOWER.decode(stored.as_bytes()).unwrap();
         let end = decode(&stored[5..]).unwrap();
         assert!(
-            matches!(end, FromStarter::Ended { subtask: SubtaskId(4), outcome: Outcome::Exited(1), usage, .. } if usage.checkpointed_ns == 3)
+            matches!(end, FromStarter::Ended(EndReport { subtask: dc_model::SubtaskId(4), outcome: Outcome::Exited(1), usage, .. }) if usage.checkpointed_ns == 3)
         );
         let mut again = Vec::new();
         encode(&end, &mut again);

@@ -1,7 +1,7 @@
 //! The log of reliable reports, numbered from 1 and retained until they are acknowledged. When the log is full,
 //! launches pause, and notices for the user are dropped and counted.
 
-use dc_model::wire::{FromStarter, StarterAttempt};
+use dc_model::wire::{EndReport, FromStarter, StarterAttempt};
 use dc_model::{Attempt, SubtaskId};
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
@@ -21,7 +21,7 @@ struct UnackedReport {
 impl UnackedReport {
     /// Whether this is the end of an attempt that dc did not stop. Losing such a report would lose work.
     fn is_natural_end(&self) -> bool {
-        matches!(self.end, Some((FromStarter::Ended { stopped: false, .. }, _)))
+        matches!(self.end, Some((FromStarter::Ended(EndReport { stopped: false, .. }), _)))
     }
 
     /// Returns an end report with the time since then added in whole seconds: a shorter delay is not worth correcting
@@ -51,7 +51,7 @@ impl ReportLog {
         matches!(
             message,
             FromStarter::Started { .. }
-                | FromStarter::Ended { .. }
+                | FromStarter::Ended(_)
                 | FromStarter::BindingChanged { .. }
                 | FromStarter::CgroupCreated { .. }
                 | FromStarter::Notice { .. }
@@ -71,7 +71,7 @@ impl ReportLog {
         if let Some(known) = &ended {
             self.ends.insert((known.subtask, known.attempt), seq);
         }
-        let is_end = matches!(report, FromStarter::Ended { .. });
+        let is_end = matches!(report, FromStarter::Ended(_));
         self.unacked.push_back(UnackedReport {
             frame,
             ended,

@@ -12,7 +12,7 @@ use crate::stdio::files::DirectOutputFile;
 use dc_host::launch::ProcessLaunchError;
 use dc_model::usage::UsageTotals;
 use dc_model::wire::{
-    AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
+    AttemptLaunch, AttemptUsage, EndReport, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
 };
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
 use local_ranks::LocalRankAllocator;
@@ -324,7 +324,7 @@ pub(crate) fn attempt_summary(
 /// Builds the `Ended` message of an attempt.
 #[must_use]
 pub fn end_message(launch: &AttemptLaunch, report: &AttemptEndReport) -> FromStarter {
-    FromStarter::Ended {
+    FromStarter::Ended(EndReport {
         subtask: launch.subtask,
         attempt: launch.attempt,
         outcome: report.outcome,
@@ -335,7 +335,7 @@ pub fn end_message(launch: &AttemptLaunch, report: &AttemptEndReport) -> FromSta
         result: report.result,
         oom_seen: report.memory_short,
         usage: report.usage,
-    }
+    })
 }
 
 /// All live attempts of this starter.

@@ -3,7 +3,7 @@
 
 use dc_model::cluster::FromNode;
 use dc_model::cluster::node::HeldAttempt;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{CpuSet, JobUuid, Rank};
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl LeftoverJob {
     pub fn messages_for_scheduler(&self, job: JobUuid, now_ns: u64) -> Vec<FromNode> {
         let (mut attempts, mut reports) = (Vec::new(), Vec::new());
         for end in &self.ends {
-            let FromStarter::Ended { subtask, attempt, .. } = *end else { continue };
+            let FromStarter::Ended(EndReport { subtask, attempt, .. }) = *end else { continue };
             let (rank, cpus, devices) = (Rank(0), CpuSet::new(), Vec::new());
             attempts.push(HeldAttempt { subtask, attempt, rank, cpus, devices, ended: true, from: None });
             let mut frame = Vec::new();

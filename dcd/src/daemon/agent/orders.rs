@@ -2,10 +2,10 @@
 //! kinds that a scheduler may send are passed on. Connection setup messages are dcd's own.
 
 use dc_model::codec::DecodeError;
-use dc_model::wire::FromStarter;
 use dc_model::wire::{
     AttemptLaunch, FileFootprint, FrameBuffer, KILL_IF_NOTHING_WRITTEN, StarterHello, ToStarter,
 };
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
@@ -102,7 +102,7 @@ pub fn withdraw_stopped_launches(orders: &mut Vec<ToStarter>) -> Vec<FromStarter
         let Some(&signal) = attempts.iter().find_map(|attempt| signals.get(attempt)) else { return true };
         for attempt in attempts {
             let mut end = end_report(attempt, Outcome::Signalled(signal), true);
-            if let FromStarter::Ended { ran_ns, usage, .. } = &mut end {
+            if let FromStarter::Ended(EndReport { ran_ns, usage, .. }) = &mut end {
                 *ran_ns = 0;
                 usage.footprint = FileFootprint::NoFiles;
             }
@@ -125,7 +125,7 @@ pub fn launch_outside_cpus<'a>(order: &'a ToStarter, allowed: &'a CpuSet) -> Opt
 
 /// The report of an attempt's end that dcd makes in the place of the starter.
 pub fn end_report((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome, stopped: bool) -> FromStarter {
-    FromStarter::Ended {
+    FromStarter::Ended(EndReport {
         subtask,
         attempt,
         outcome,
@@ -137,7 +137,7 @@ pub fn end_report((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome, st
         result: None,
         oom_seen: false,
         usage: Default::default(),
-    }
+    })
 }
 
 /// Builds the attempt-end reports for launches that dcd refuses. They read as if the system had refused to bind the

@@ -5,7 +5,7 @@
 use dc_model::cluster::node::{FROM_NODE_KINDS, FromNode, HeldAttempt, NodeRegisterMessage, ToNode};
 use dc_model::job::JobRecord;
 use dc_model::wire::{
-    AttemptLaunch, FrameBuffer, FromStarter, OutputSink, StarterHello, StreamPlan, ToStarter,
+    AttemptLaunch, EndReport, FrameBuffer, FromStarter, OutputSink, StarterHello, StreamPlan, ToStarter,
 };
 use dc_model::{Attempt, JobUuid, Outcome};
 use dc_net::{
@@ -314,7 +314,7 @@ impl FakeSchedulerSession {
     pub fn wait_for_end(&mut self, of: JobUuid, subtask: u32, attempt: u32) -> (u64, u64, Outcome) {
         loop {
             let (starter, seq, report) = self.report(of);
-            if let FromStarter::Ended { subtask: s, attempt: a, outcome, .. } = report
+            if let FromStarter::Ended(EndReport { subtask: s, attempt: a, outcome, .. }) = report
                 && (s.0, a.0) == (subtask, attempt)
             {
                 return (starter, seq, outcome);
@@ -331,7 +331,7 @@ impl FakeSchedulerSession {
                 {
                     return pid as i32;
                 }
-                FromStarter::Ended { outcome, .. } => panic!("not started: {outcome:?}"),
+                FromStarter::Ended(EndReport { outcome, .. }) => panic!("not started: {outcome:?}"),
                 _ => {}
             }
         }

@@ -5,7 +5,9 @@
 pub mod proc;
 pub mod served;
 
-use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, OutputFrame, StarterHello, ToStarter};
+use dc_model::wire::{
+    AttemptLaunch, EndReport, FrameBuffer, FromStarter, OutputFrame, StarterHello, ToStarter,
+};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
 use dc_starter::spawn::StarterProcess;
 pub use dc_test_support::sample::shell_launch;
@@ -190,7 +192,7 @@ impl StarterHarness {
     pub fn wait_for_start(&mut self, subtask: u32) -> u32 {
         self.wait_for(|m| match m {
             FromStarter::Started { subtask: s, pid, .. } if s.0 == subtask => Some(*pid),
-            FromStarter::Ended { subtask: s, outcome, .. } if s.0 == subtask => {
+            FromStarter::Ended(EndReport { subtask: s, outcome, .. }) if s.0 == subtask => {
                 panic!("not started: {outcome}")
             }
             _ => None,
@@ -204,7 +206,7 @@ impl StarterHarness {
     /// An attempt's outcome, and whether it was stopped.
     pub fn wait_for_end_and_stopped(&mut self, subtask: u32) -> (Outcome, bool) {
         self.wait_for(|m| match m {
-            FromStarter::Ended { subtask: s, outcome, stopped, .. } if s.0 == subtask => {
+            FromStarter::Ended(EndReport { subtask: s, outcome, stopped, .. }) if s.0 == subtask => {
                 Some((*outcome, *stopped))
             }
             _ => None,

@@ -4,8 +4,8 @@
 use super::{DEADLINE, proc};
 use dc_host::process::syscalls::{PidFd, signal_process};
 use dc_model::wire::{
-    AttemptLaunch, FromStarter, OutputFrame, StarterAttemptPhase, StarterConnectionKind, StarterHello,
-    StarterState, ToStarter,
+    AttemptLaunch, EndReport, FromStarter, OutputFrame, StarterAttemptPhase, StarterConnectionKind,
+    StarterHello, StarterState, ToStarter,
 };
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
 use dc_starter::client;
@@ -210,7 +210,7 @@ impl ServingStarterHarness {
         self.wait_for(|event| match event {
             StarterControlEvent::Report {
                 seq,
-                report: FromStarter::Ended { subtask, attempt, outcome, stopped, .. },
+                report: FromStarter::Ended(EndReport { subtask, attempt, outcome, stopped, .. }),
             } if (*subtask, *attempt) == key => Some((*seq, *outcome, *stopped)),
             _ => None,
         })

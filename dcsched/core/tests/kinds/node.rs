@@ -8,7 +8,7 @@ use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::occupancy::{
     Occupancy, OccupancyOrder, OccupancyPhase, OccupancyReport, OccupancyState,
 };
-use dc_model::wire::{FromStarter, TaskOrder};
+use dc_model::wire::{EndReport, FromStarter, TaskOrder};
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, Rank, SubtaskId, Tick, Topology};
 use dcsched_core::cluster::{ClusterEvent, JobId, NodeId, NodeRegistration};
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,7 +183,7 @@ impl Node {
     pub fn end(&mut self, now: Tick, key: (JobUuid, SubtaskId, Attempt), outcome: Outcome, stopped: bool) {
         let Some(process) = self.running_process(key) else { return };
         process.is_running = false;
-        let report = FromStarter::Ended {
+        let report = FromStarter::Ended(EndReport {
             subtask: process.subtask,
             attempt: process.attempt,
             outcome,
@@ -194,7 +194,7 @@ impl Node {
             result: None,
             oom_seen: false,
             usage: Default::default(),
-        };
+        });
         self.report(key.0, report);
     }
 

@@ -12,7 +12,7 @@ use crate::daemon::text::sanitize_line;
 use dc_model::cluster::node::{FromNode, NodeRegisterMessage};
 use dc_model::cluster::node_jobs::NodeJobList;
 use dc_model::cluster::{RankProgress, ToClient, ToNode};
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::{EndReport, FromStarter, ToStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, JobId, NodeId, Target};
@@ -271,7 +271,7 @@ impl Daemon {
                         &ToClient::Report { job, node: node.0, frame },
                     );
                 }
-                if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
+                if let FromStarter::Ended(EndReport { usage, outcome, ran_ns, .. }) = report {
                     self.accounting.note_reported_end(usage, outcome, ran_ns);
                 }
                 self.step_core(ClusterEvent::StarterReport {

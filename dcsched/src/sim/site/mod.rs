@@ -19,7 +19,7 @@ use dc_model::cluster::{
 };
 use dc_model::codec::{ByteReader, ByteWriter};
 use dc_model::job::Array;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, GresCounts, GresDevice, JobUuid, MpiFamily, Outcome, SubtaskId, Tick, Topology};
 use dcsched_core::cluster::{
     Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
@@ -422,7 +422,7 @@ impl SimSite {
                 ended.remove_entry();
             self.scripts.on_run_ended(job, subtask, started_at..self.now);
             self.kernels.on_ended(self.now, (job, subtask), &running);
-            let report = Box::new(FromStarter::Ended {
+            let report = Box::new(FromStarter::Ended(EndReport {
                 subtask,
                 attempt,
                 outcome,
@@ -433,7 +433,7 @@ impl SimSite {
                 result: None,
                 oom_seen: false,
                 usage: Default::default(),
-            });
+            }));
             self.step(ClusterEvent::StarterReport { node, job, starter: 1, seq: 0, report });
         }
         self.now = until;

@@ -9,7 +9,7 @@ use dc_model::cluster::node::{
 use dc_model::cluster::{FromClient, ResourceRequest, ToClient};
 use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
-use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, ToStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FrameBuffer, FromStarter, ToStarter};
 use dc_model::{JobUuid, Outcome, Topology};
 use dc_net::{
     FrameSender, LinkConn, LinkEvent, LinkSession, LinkSettings, LocalSocketPolicy, StreamSocket, dial_local,
@@ -557,7 +557,7 @@ impl FakeClusterNode {
 }
 
 pub fn ended_report(launch: &AttemptLaunch, outcome: Outcome) -> FromStarter {
-    FromStarter::Ended {
+    FromStarter::Ended(EndReport {
         subtask: launch.subtask,
         attempt: launch.attempt,
         outcome,
@@ -568,7 +568,7 @@ pub fn ended_report(launch: &AttemptLaunch, outcome: Outcome) -> FromStarter {
         result: None,
         oom_seen: false,
         usage: Default::default(),
-    }
+    })
 }
 
 pub fn frames(bytes: &[u8]) -> Vec<ToStarter> {

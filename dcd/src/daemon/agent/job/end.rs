@@ -4,7 +4,7 @@ use super::{CLEANUP_RETRY_NS, JobCloseRequest, NodeJob, NodeJobAction, NodeJobSt
 use crate::daemon::agent::{StarterChannel, StarterCleanup, orders};
 use crate::daemon::job_setup::{STARTER_STAYS, escaped};
 use dc_model::cluster::node::FromNode;
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::{EndReport, FromStarter, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use nix::errno::Errno;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ impl<C: StarterChannel> NodeJob<C> {
     fn with_ends_of_killed(&self, mut ends: Vec<FromStarter>) -> Vec<FromStarter> {
         let mut killed = self.known.killed_for_unheard_stop();
         for end in &ends {
-            if let FromStarter::Ended { subtask, attempt, .. } = *end {
+            if let FromStarter::Ended(EndReport { subtask, attempt, .. }) = *end {
                 killed.remove(&(subtask, attempt));
             }
         }

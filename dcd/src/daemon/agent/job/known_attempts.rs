@@ -1,7 +1,7 @@
 //! The attempts of a starter as dcd has seen them pass, so that dcd can speak for a starter that hangs in a file system.
 
 use dc_model::cluster::node::HeldAttempt;
-use dc_model::wire::{AttemptLaunch, FromStarter, KILL_IF_NOTHING_WRITTEN, ToStarter};
+use dc_model::wire::{AttemptLaunch, EndReport, FromStarter, KILL_IF_NOTHING_WRITTEN, ToStarter};
 use dc_model::{Attempt, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -72,7 +72,7 @@ impl KnownAttempts {
     pub fn on_report(&mut self, seq: u64, report: &FromStarter) {
         self.unread_looks = 0;
         self.unread_since_ns = None;
-        if let FromStarter::Ended { subtask, attempt, .. } = *report
+        if let FromStarter::Ended(EndReport { subtask, attempt, .. }) = *report
             && let Some(held) = self.held.get_mut(&(subtask, attempt))
         {
             held.ended = true;

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::daemon::agent::{StarterChannel, orders};
 use dc_model::cluster::node::{FromNode, HeldAttempt};
-use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterState, ToStarter};
+use dc_model::wire::{EndReport, FromStarter, StarterAttemptPhase, StarterState, ToStarter};
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
 use dc_starter::client::{NodeJobDir, StarterControlEvent};
 
@@ -237,7 +237,7 @@ impl<C: StarterChannel> NodeJob<C> {
             FromStarter::Started { subtask, attempt, .. } if is_new => {
                 self.running.insert((*subtask, *attempt));
             }
-            FromStarter::Ended { subtask, attempt, outcome, result, .. } => {
+            FromStarter::Ended(EndReport { subtask, attempt, outcome, result, .. }) => {
                 self.running.remove(&(*subtask, *attempt));
                 self.input_requests.remove(&(*subtask, *attempt));
                 self.progress_tracker.remove(*subtask, *attempt);

@@ -8,7 +8,7 @@ use dc_client::replica::{PlacedAttempt, ReplicaEndedAttempt};
 use dc_job::job::MaxSubtaskNeed;
 use dc_model::cluster::client::FromClient;
 use dc_model::cluster::{JobRow, NodeRow, NodeState};
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{GiveUp, Outcome, Record, exit};
 
 const NS_PER_S: u64 = 1_000_000_000;
@@ -197,7 +197,7 @@ impl ClusterBackend {
             ));
         }
         // A step's successful tasks are abandoned along with a failed one, but their output is still expected.
-        if let (FromStarter::Ended { subtask, outcome, ran_ns, .. }, Some(_)) =
+        if let (FromStarter::Ended(EndReport { subtask, outcome, ran_ns, .. }), Some(_)) =
             (report, &self.reporter.run_options.step)
             && let Some((rank_slot, _)) = self.reporter.job.running_attempt(*subtask)
         {
@@ -210,11 +210,12 @@ impl ClusterBackend {
         }
         self.has_checkpoints |= matches!(
             report,
-            FromStarter::Started { from: Some(_), .. } | FromStarter::Ended { checkpoint: Some(_), .. }
+            FromStarter::Started { from: Some(_), .. }
+                | FromStarter::Ended(EndReport { checkpoint: Some(_), .. })
         );
         // The scheduler passes reports on at once, and records at the end of its turn or within the window.
-        if let FromStarter::Started { subtask, attempt, .. } | FromStarter::Ended { subtask, attempt, .. } =
-            *report
+        if let FromStarter::Started { subtask, attempt, .. }
+        | FromStarter::Ended(EndReport { subtask, attempt, .. }) = *report
             && self
                 .reporter
                 .job

@@ -6,7 +6,7 @@ use super::{LocalBackend, LocalBackendMessage};
 use crate::starter::StarterConnection;
 use dc_job::job::launch_order::attempt_launch_order;
 use dc_job::job::{GangMember, JobAction, JobEvent};
-use dc_model::wire::{FromStarter, ToStarter};
+use dc_model::wire::{EndReport, FromStarter, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, Record, Restart, StopReason, SubtaskId, exit};
 use std::os::fd::AsFd;
 
@@ -126,7 +126,7 @@ impl LocalBackend {
             input.buffer_bytes_max()
         ));
         let outcome = Outcome::NotLaunched { stage: LaunchStage::Input, errno: nix::libc::ENODATA };
-        self.mailbox.push(LocalBackendMessage::Refused(Box::new(FromStarter::Ended {
+        self.mailbox.push(LocalBackendMessage::Refused(Box::new(FromStarter::Ended(EndReport {
             subtask,
             attempt,
             outcome,
@@ -137,7 +137,7 @@ impl LocalBackend {
             result: None,
             oom_seen: false,
             usage: Default::default(),
-        })));
+        }))));
         true
     }
 

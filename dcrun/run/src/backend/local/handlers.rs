@@ -8,7 +8,7 @@ use crate::ui::reporter::{JobControl, Reporter};
 use dc_host::process::syscalls::{ProcessTermination, cpu_affinity};
 use dc_job::job::{JobEvent, next_block_check};
 use dc_model::job::TimeLimitWarning;
-use dc_model::wire::{FileFootprint, FromStarter, ToStarter};
+use dc_model::wire::{EndReport, FileFootprint, FromStarter, ToStarter};
 use dc_model::{CpuSet, StopReason};
 use dc_spool::progress::SlotProgress;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -96,7 +96,7 @@ impl LocalBackend {
             FromStarter::Vacated { subtask, attempt, .. } => {
                 self.events.push_back(JobEvent::SlotVacated { subtask, attempt });
             }
-            FromStarter::Ended {
+            FromStarter::Ended(EndReport {
                 subtask,
                 attempt,
                 outcome,
@@ -107,7 +107,7 @@ impl LocalBackend {
                 result,
                 usage,
                 ..
-            } => {
+            }) => {
                 self.reporter.on_starter_report(0, &message);
                 self.on_input_ended(Some(subtask));
                 self.measure_attempt(subtask, attempt, outcome, (ran_ns, usage.worked_ns), stopped);

@@ -11,7 +11,7 @@ use crate::ui::show::failure;
 use dc_client::replica::{InconsistentRecordError, PlacedAttempt, ReplicaEndedAttempt};
 use dc_model::cluster::data::NO_REPLICATION_NOTICE;
 use dc_model::job::TimeLimitWarning;
-use dc_model::wire::{FromStarter, StarterHello};
+use dc_model::wire::{EndReport, FromStarter, StarterHello};
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, exit, format};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::sys::signal::Signal;
@@ -152,7 +152,7 @@ impl Reporter {
 
     /// Handles a starter's report, in order with the records.
     pub(crate) fn on_starter_report(&mut self, node: u32, report: &FromStarter) {
-        if let FromStarter::Ended { subtask, ran_ns, usage, .. } = report
+        if let FromStarter::Ended(EndReport { subtask, ran_ns, usage, .. }) = report
             && let Some(subtask) = self.record.subtasks.get(*subtask)
         {
             self.usage.on_attempt_ended(subtask, *ran_ns, *usage);
@@ -181,11 +181,12 @@ impl Reporter {
                 }
             }
             // Attempts whose end is already recorded have been reported.
-            FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, oom_seen, .. }
-                if self
-                    .job
-                    .running_attempt(*subtask)
-                    .is_some_and(|(rank_slot, _)| rank_slot.attempt == *attempt) =>
+            FromStarter::Ended(EndReport {
+                subtask, attempt, outcome, ran_ns, stopped, oom_seen, ..
+            }) if self
+                .job
+                .running_attempt(*subtask)
+                .is_some_and(|(rank_slot, _)| rank_slot.attempt == *attempt) =>
             {
                 let (attempt, outcome, ran_ns) = (*attempt, *outcome, *ran_ns);
                 let (stopped, oom_seen) = (*stopped, *oom_seen);

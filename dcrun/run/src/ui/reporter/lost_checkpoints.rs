@@ -3,7 +3,7 @@
 use dc_client::replica::{JobReplica, PlacedAttempt};
 use dc_job::job::DurableSubtaskState;
 use dc_model::cluster::data::NO_REPLICATION_NOTICE;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Restart, SubtaskId};
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ impl LostCheckpointTracker {
                 self.has_warned_not_copied = true;
                 Some(format!("{}: {text}", job.node_name(node)))
             }
-            FromStarter::Ended { subtask, outcome, checkpoint, .. } => {
+            FromStarter::Ended(EndReport { subtask, outcome, checkpoint, .. }) => {
                 let from = self.started_from.remove(&subtask);
                 if !outcome.is_success() {
                     self.newest.insert(subtask, checkpoint.max(from));

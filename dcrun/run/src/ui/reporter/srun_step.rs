@@ -3,7 +3,7 @@
 use super::{JobControl, Reporter};
 use crate::request::srun_step::{SrunStepOptions, TaskFailurePolicy};
 use dc_client::replica::ReplicaEndedAttempt;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{CpuSet, GiveUp, LaunchStage, Outcome, Record, StopReason, exit};
 use dc_sys::files::escaped;
 use nix::errno::Errno;
@@ -96,7 +96,7 @@ impl Reporter {
             return false;
         };
         match *report {
-            FromStarter::Ended { subtask, outcome, stopped, oom_seen, .. } => {
+            FromStarter::Ended(EndReport { subtask, outcome, stopped, oom_seen, .. }) => {
                 let is_mpi = self.step.has_mpi_failed || !self.record.options.failure.keep_going;
                 let is_victim = stopped
                     && is_mpi

@@ -7,7 +7,7 @@ use crate::cluster::{ClusterEvent, DecodedSubmission, QueuePolicy, SchedulingPol
 use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::{NodeRequest, ResourceRequest};
 use dc_model::job::MergeTarget;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{JobUuid, MpiFamily, Outcome, ResultMeta, SubtaskId};
 
 /// The job's number, or the text of its refusal.
@@ -51,7 +51,7 @@ fn cluster_with_computing_job() -> (TestCluster, JobId) {
 
 fn commit_result(world: &mut TestCluster, job: JobId, subtask: SubtaskId) {
     let (node, attempt, ..) = world.launched.remove(&(job, subtask)).unwrap();
-    let report = Box::new(FromStarter::Ended {
+    let report = Box::new(FromStarter::Ended(EndReport {
         subtask,
         attempt,
         outcome: Outcome::Exited(0),
@@ -62,7 +62,7 @@ fn commit_result(world: &mut TestCluster, job: JobId, subtask: SubtaskId) {
         result: Some(ResultMeta { len: 5 * GATHER_BYTES_PER_S_MIN, crc: 0 }),
         oom_seen: false,
         usage: Default::default(),
-    });
+    }));
     world.step(ClusterEvent::StarterReport { node, job: JobUuid([1; 16]), starter: 1, seq: 1, report });
     world.sync();
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{JobId, JobKind, Tables, Target};
 use dc_job::job::JobPhase;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId};
 
 /// The outcome that a starter gives to a script with busy background processes. The errno is ETIME.
@@ -10,7 +10,9 @@ const LEFT_WORK_BEHIND: Outcome = Outcome::NotLaunched { stage: LaunchStage::Out
 
 /// Changes the reported success of a script or task into a failure, if its end is about to stop a step.
 pub(crate) fn fail_script_with_running_step(tables: &mut Tables, id: JobId, report: &mut FromStarter) {
-    let FromStarter::Ended { subtask, attempt, stopped: false, outcome, .. } = report else { return };
+    let FromStarter::Ended(EndReport { subtask, attempt, stopped: false, outcome, .. }) = report else {
+        return;
+    };
     if !outcome.is_success() || !has_running_step(tables, id, *subtask, *attempt) {
         return;
     }

@@ -12,7 +12,7 @@ use crate::cluster::{
 use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::job::FailurePolicy;
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +49,7 @@ impl ReportedEnd {
     /// Returns the report, aged by its wait, and gives the accounting its measurements.
     fn release(self, now: Tick, out: &mut Vec<ClusterAction>) -> FromStarter {
         let report = self.report.with_added_age(now.saturating_sub(self.received));
-        if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
+        if let FromStarter::Ended(EndReport { usage, outcome, ran_ns, .. }) = report {
             out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
         }
         report
@@ -104,7 +104,9 @@ impl DeferredScriptEnds {
         id: JobId,
         report: &FromStarter,
     ) -> Vec<Request> {
-        let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return Vec::new() };
+        let FromStarter::Ended(EndReport { subtask, attempt, stopped: false, .. }) = *report else {
+            return Vec::new();
+        };
         if !tables.steps.has_steps_of(id) {
             return Vec::new();
         }
@@ -141,7 +143,12 @@ impl DeferredScriptEnds {
         step: JobId,
         report: &FromStarter,
     ) -> bool {
-        let FromStarter::Ended { subtask, stopped: true, outcome: Outcome::Signalled(SIGKILL), .. } = *report
+        let FromStarter::Ended(EndReport {
+            subtask,
+            stopped: true,
+            outcome: Outcome::Signalled(SIGKILL),
+            ..
+        }) = *report
         else {
             return false;
         };

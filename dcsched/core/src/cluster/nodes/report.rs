@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use crate::cluster::preemption::{claims, preemptor};
 
 use dc_job::job::JobEvent;
-use dc_model::wire::{FileFootprint, FromStarter};
+use dc_model::wire::{EndReport, FileFootprint, FromStarter};
 use dc_model::{JobUuid, Outcome, Tick};
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ impl Cluster {
             {
                 self.step_job(now, id, JobEvent::SlotVacated { subtask, attempt }, out);
             }
-            FromStarter::Ended {
+            FromStarter::Ended(EndReport {
                 subtask,
                 attempt,
                 outcome,
@@ -119,7 +119,7 @@ impl Cluster {
                 result,
                 usage,
                 ..
-            } => {
+            }) => {
                 let mut end = AttemptEnd { id, node, subtask, attempt, outcome, ran_ns, stopped, usage };
                 // Most jobs have no incidents, and need none of the look-ups that concern those.
                 let has_incidents = end.has_job_incidents(&self.tables);

@@ -8,7 +8,7 @@ use super::{
 use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::{ClusterRecord, NodeRequest, ResourceRequest};
-use dc_model::wire::FromStarter;
+use dc_model::wire::{EndReport, FromStarter};
 use dc_model::{Attempt, CpuSet, JobUuid, MpiFamily, Outcome, Rank, Record, StopReason, SubtaskId, Topology};
 use std::collections::BTreeMap;
 
@@ -192,7 +192,7 @@ impl TestCluster {
     fn report_end(&mut self, job: JobId, subtask: u32, outcome: Outcome, stopped: bool) {
         let subtask = SubtaskId(subtask);
         let (node, attempt, ..) = self.launched.remove(&(job, subtask)).unwrap();
-        let report = FromStarter::Ended {
+        let report = FromStarter::Ended(EndReport {
             subtask,
             attempt,
             outcome,
@@ -203,7 +203,7 @@ impl TestCluster {
             result: None,
             oom_seen: false,
             usage: Default::default(),
-        };
+        });
         let uuid = self.cluster.jobs().get(job).unwrap().uuid();
         self.step(ClusterEvent::StarterReport {
             node,

@@ -4,6 +4,7 @@ use super::*;
 use crate::cluster::{Cluster, NodeRegistration};
 use dc_model::Topology;
 use dc_model::cluster::node::NodeIncarnation;
+use dc_model::wire::EndReport;
 
 const TWO_HOURS: u64 = 7200 * SECOND;
 /// The time of the first start; nodes have booted a second before.
@@ -211,7 +212,7 @@ fn job_idled_by_scheduler_outage_is_credited_that_time() {
     let (checkpoint, progress_cells, result) = (None, 0, None);
     world.send_report(
         job,
-        FromStarter::Ended {
+        FromStarter::Ended(EndReport {
             subtask,
             attempt,
             outcome,
@@ -222,7 +223,7 @@ fn job_idled_by_scheduler_outage_is_credited_that_time() {
             result,
             usage,
             oom_seen: false,
-        },
+        }),
     );
     world.sync();
     assert!(world.seconds_to_stop(&[NodeId(1)]).is_some_and(|seconds| (70..=71).contains(&seconds)));
