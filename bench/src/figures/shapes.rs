@@ -96,7 +96,7 @@ fn simulate(nodes: usize) -> Result<(Vec<f64>, u64), String> {
         site.run_until(end);
         took.push((cpu_ns() - start) as f64 / 1e6);
     }
-    Ok((took, 100 * site.core.rules().queue_rows()[0].cores / all_cores))
+    Ok((took, 100 * site.core.tables().queue_rows()[0].cores / all_cores))
 }
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {

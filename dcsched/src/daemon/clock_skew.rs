@@ -56,7 +56,7 @@ pub fn format_clock_skew(ahead_ns: i64) -> String {
 }
 
 fn is_up(core: &Cluster, node: NodeId) -> bool {
-    matches!(core.nodes().get(node), Some(view) if view.state != NodeState::Lost)
+    matches!(core.tables().node(node), Some(view) if view.state != NodeState::Lost)
 }
 
 impl ClockSkewMonitor {
@@ -86,7 +86,7 @@ impl ClockSkewMonitor {
         };
         let booted = if up_ns > 0 { now.saturating_sub(up_ns) } else { node_clock.booted };
         node_clock.booted = node_clock.booted.min(booted);
-        if now < node_clock.booted_due && !core.nodes().needs_boot_time(node) {
+        if now < node_clock.booted_due && !core.tables().needs_boot_time(node) {
             return None;
         }
         node_clock.booted_due = now + BOOT_TIME_REFRESH_NS;
@@ -129,7 +129,7 @@ impl ClockSkewMonitor {
 
     /// Whether a node that is not lost has yet to report after the scheduler's start, or to send its first heartbeat.
     fn awaits_node_clocks(&self, core: &Cluster) -> bool {
-        !core.nodes().unreported_nodes().is_empty()
+        !core.tables().unreported_nodes().is_empty()
             || self.nodes.iter().any(|(node, node_clock)| node_clock.booted_due == 0 && is_up(core, *node))
     }
 
@@ -153,7 +153,7 @@ impl ClockSkewMonitor {
 
     /// Returns the error of every clock, or `None` while nodes have yet to report after a restart.
     pub fn clock_errors(&self, core: &Cluster) -> Option<ClockErrors> {
-        if !core.nodes().unreported_nodes().is_empty() {
+        if !core.tables().unreported_nodes().is_empty() {
             return None;
         }
         let date_offset = clock::date_offset_ns();
@@ -185,7 +185,7 @@ pub fn record_time_if_due(
     // The clock record also marks the last contact with every node.
     let is_old = now.saturating_sub(last_recorded.tick) >= interval_ns
         && ledger.has_running_jobs()
-        && core.nodes().unreported_nodes().is_empty();
+        && core.tables().unreported_nodes().is_empty();
     if (has_moved || is_old) && !journal.is_full() {
         let time = TickAndUnixTime { tick: now, unix_ms: clock::unix_ms_at_tick(now) };
         journal.append_aux_record(AccountingRecord::Clock(time).encode())?;

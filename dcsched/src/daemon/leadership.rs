@@ -151,7 +151,7 @@ impl DaemonLeadership {
         let now = clock::now();
         let mut heard = 0;
         let mut silent = 0;
-        for node in core.nodes().all() {
+        for node in core.tables().all_nodes() {
             // A node that has closed its connection could reach this host.
             let (_, Some(last_heard)) = node.heartbeats() else { continue };
             if IsolationDetector::is_node_silent(timing, now.saturating_sub(last_heard), true) {
@@ -161,7 +161,7 @@ impl DaemonLeadership {
             }
         }
         if IsolationDetector::is_node_silent(timing, now.saturating_sub(started), false) {
-            silent += core.nodes().unreported_nodes().iter().filter(|node| !is_connected(**node)).count();
+            silent += core.tables().unreported_nodes().iter().filter(|node| !is_connected(**node)).count();
         }
         let status = &mut *self.leader.status();
         let ready = ready_successors(&status.members, timing).into_iter().map(|member| member.name.as_str());

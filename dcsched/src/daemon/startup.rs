@@ -128,7 +128,8 @@ impl DaemonStartup {
             &recovered.records,
         )?;
         let snapshot_bytes = recovered.state.len() as u64;
-        let axis = clock::init_time_axis(replay.core.jobs().time_axis(), replay.aux_state.ledger.clock(), 0);
+        let axis =
+            clock::init_time_axis(replay.core.tables().time_axis(), replay.aux_state.ledger.clock(), 0);
         drop(recovered);
         let metrics = MetricsServer::start(settings).map_err(DaemonError::Startup)?;
         let read_ms = self.elapsed_ms();
@@ -216,7 +217,7 @@ impl DaemonStartup {
             warn!("{line}");
         }
         daemon.refresh_policy_if_due()?;
-        let is_guessed = matches!(daemon.core.jobs().time_axis(), Some((known, _)) if known != boot);
+        let is_guessed = matches!(daemon.core.tables().time_axis(), Some((known, _)) if known != boot);
         let last = daemon.journal.aux_state().ledger.clock().tick;
         daemon.step_core(ClusterEvent::Resumed { last, is_guessed })?;
         daemon.step_core(ClusterEvent::Start)?;
@@ -243,8 +244,8 @@ impl DaemonStartup {
         info!(
             %cluster,
             epoch,
-            jobs = daemon.core.jobs().unfinished_job_count(),
-            nodes = daemon.core.nodes().all().count(),
+            jobs = daemon.core.tables().unfinished_job_count(),
+            nodes = daemon.core.tables().all_nodes().count(),
             read_ms,
             "dcsched {} runs: state {}",
             env!("CARGO_PKG_VERSION"),

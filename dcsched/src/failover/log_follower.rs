@@ -145,7 +145,7 @@ impl LogFollower {
         let sent = clock::ns_since_boot();
         let recorded_clock = self.copy.replay.aux_state.ledger.clock();
         let axis = clock::init_time_axis(
-            self.copy.replay.core.jobs().time_axis(),
+            self.copy.replay.core.tables().time_axis(),
             recorded_clock,
             self.standby.current_tick_min(sent),
         );

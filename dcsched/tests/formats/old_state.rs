@@ -21,14 +21,14 @@ fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled
     let mut core = core.with_spec_decoder(spec).with_record_shortener(dc_spool::job::strip_lists);
     core.step(1, ClusterEvent::Start, &mut Vec::new());
     let found: Vec<_> =
-        core.jobs().all().map(|job| (job.0, core.jobs().get(job).unwrap().status())).collect();
+        core.tables().job_ids().map(|job| (job.0, core.tables().job(job).unwrap().status())).collect();
     assert_eq!(found, statuses);
-    assert_eq!([1, 2].map(|job| core.jobs().get(JobId(job)).unwrap().phase()), [JobPhase::Running; 2]);
+    assert_eq!([1, 2].map(|job| core.tables().job(JobId(job)).unwrap().phase()), [JobPhase::Running; 2]);
     assert_eq!(
-        core.jobs().get(JobId(1)).unwrap().resource_request().time_limit_ns,
+        core.tables().job(JobId(1)).unwrap().resource_request().time_limit_ns,
         Some(3600 * 1_000_000_000)
     );
-    let record = |job| dc_spool::job::decode(&core.jobs().get(job).unwrap().record()).unwrap();
+    let record = |job| dc_spool::job::decode(&core.tables().job(job).unwrap().record()).unwrap();
     assert_eq!((record(JobId(1)).argv.len(), record(JobId(1)).name.as_str()), (2, "runs"));
     assert_eq!((record(JobId(cancelled)).argv.len(), record(JobId(cancelled)).subtasks.len()), (0, 3));
 
@@ -37,7 +37,7 @@ fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled
     let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut spec).unwrap();
     assert_eq!(again.projection(), core.projection());
     core.step(2, ClusterEvent::Cancel { jobs: vec![JobId(2)] }, &mut Vec::new());
-    let stopped = core.jobs().get(JobId(2)).unwrap().phase();
+    let stopped = core.tables().job(JobId(2)).unwrap().phase();
     assert!(matches!(stopped, JobPhase::Stopping(StopReason::Signal(15)) | JobPhase::Ended(143)));
 }
 
@@ -78,14 +78,14 @@ fn a_snapshot_of_version_2_is_read_and_written_as_version_3() {
             .unwrap()
             .with_spec_decoder(spec);
         core.step(1, ClusterEvent::Start, &mut Vec::new());
-        let record = |job| dc_spool::job::decode(&core.jobs().get(job).unwrap().record()).unwrap();
+        let record = |job| dc_spool::job::decode(&core.tables().job(job).unwrap().record()).unwrap();
         assert_eq!([1, 2, 3].map(|job| record(JobId(job)).name), ["held", "after", "array"]);
         assert!(record(JobId(2)).argv[2].ends_with(b"echo two"));
         assert!(
             core.status().pending_reason_text(JobId(1)).starts_with("held")
                 && core.status().pending_reason_text(JobId(2)).contains("afterok:1")
         );
-        assert_eq!(core.jobs().get(JobId(1)).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
+        assert_eq!(core.tables().job(JobId(1)).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
         state = core.snapshot().to_vec();
     }
 }

@@ -89,8 +89,8 @@ pub(super) fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> Strin
         answer = match site.submit(number("user", 1), wants.clone(), work) {
             Ok(id) => match site
                 .core
-                .admission()
-                .time_limit_warning(site.core.jobs().get(id).unwrap().resource_request())
+                .tables()
+                .time_limit_warning(site.core.tables().job(id).unwrap().resource_request())
             {
                 Some(warning) => format!("job {id}: {warning}"),
                 None => format!("job {id}"),
@@ -124,7 +124,7 @@ pub(super) fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(
         ..Change::default()
     };
     let jobs: Vec<JobId> = jobs.split(',').map(parse_job).collect();
-    jobs.iter().try_for_each(|job| site.core.admission().check_change(*job, &change))?;
+    jobs.iter().try_for_each(|job| site.core.tables().check_change(*job, &change))?;
     site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
     jobs.into_iter()
         .for_each(|job| site.step(ClusterEvent::Change { job, change: Box::new(change.clone()) }));
@@ -133,7 +133,7 @@ pub(super) fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(
 
 fn shares(site: &SimSite) -> String {
     let hours = |ms: u64| ms as f64 / 3.6e6;
-    let rows = site.core.rules().fair_share_rows().into_iter().map(|it| {
+    let rows = site.core.tables().fair_share_rows().into_iter().map(|it| {
         let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
         format!("{name}: {:.1} core-hours, {:.1} recent\n", hours(it.total_ms), hours(it.recent_ms))
     });
@@ -181,7 +181,7 @@ fn play_transcript(transcript: &str) -> String {
             ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![parse_job(job)] }),
             [command @ ("drain" | "move" | "resume"), ref names @ ..] => {
                 let nodes: Vec<_> =
-                    names.iter().map(|name| site.core.nodes().node_by_name(name).unwrap()).collect();
+                    names.iter().map(|name| site.core.tables().node_by_name(name).unwrap()).collect();
                 for &node in &nodes {
                     site.step(ClusterEvent::Drain {
                         node,
@@ -195,21 +195,21 @@ fn play_transcript(transcript: &str) -> String {
                 }
             }
             ["limit", job] => {
-                let ns = site.core.jobs().get(parse_job(job)).unwrap().time_limit_ns();
+                let ns = site.core.tables().job(parse_job(job)).unwrap().time_limit_ns();
                 answer = ns.map_or("none".to_owned(), |ns| TimeSpec { ms: ns / 1_000_000 }.to_string());
             }
             ["why", job] => answer = site.core.status().pending_reason_text(parse_job(job)),
             ["explain", job] => answer = site.core.status().explain_job(parse_job(job)),
-            ["queue", job] => answer = site.core.jobs().queue_label(parse_job(job)),
+            ["queue", job] => answer = site.core.tables().queue_label(parse_job(job)),
             ["licenses"] => {
-                let rows = site.core.rules().license_rows().into_iter();
+                let rows = site.core.tables().license_rows().into_iter();
                 answer = rows.map(|it| format!("{}: {} of {}\n", it.name, it.used, it.total)).collect();
             }
             ["gpu-hours"] => {
                 answer = format!(
                     "{:?}",
                     site.core
-                        .rules()
+                        .tables()
                         .site_info()
                         .share_gpu_ms
                         .iter()
@@ -217,7 +217,7 @@ fn play_transcript(transcript: &str) -> String {
                         .collect::<Vec<_>>()
                 );
             }
-            ["warnings"] => answer = site.core.rules().policy_warnings().join("\n"),
+            ["warnings"] => answer = site.core.tables().policy_warnings().join("\n"),
             ["shares"] => answer = shares(&site),
             ["restart"] => site.restart(policy_event(&config)).unwrap(),
             ["reload", "with", new, "for", old] => {
@@ -228,7 +228,7 @@ fn play_transcript(transcript: &str) -> String {
         }
         site.step(ClusterEvent::Deadline);
         assert_eq!(
-            site.core.rules().find_stuck_job(site.now),
+            site.core.tables().find_stuck_job(site.now),
             None,
             "a wait raises the alarm for idle cores:\n{out}{line}"
         );
@@ -379,9 +379,9 @@ fn site_rules_hold_for_random_jobs() {
         site.run_until(parse_time_ns("2d"));
         for job in site
             .core
-            .jobs()
-            .all()
-            .filter_map(|id| site.core.jobs().get(id))
+            .tables()
+            .job_ids()
+            .filter_map(|id| site.core.tables().job(id))
             .filter(|job| job.status().is_none())
         {
             assert!(
@@ -390,22 +390,22 @@ fn site_rules_hold_for_random_jobs() {
                 site.core.status().explain_job(job.id)
             );
         }
-        assert!(site.core.rules().license_rows().iter().all(|it| it.used == 0));
+        assert!(site.core.tables().license_rows().iter().all(|it| it.used == 0));
     }
 }
 
 fn check_site_rules(site: &SimSite, seed: u64) {
-    if let Some(stuck) = site.core.rules().find_stuck_job(site.now) {
+    if let Some(stuck) = site.core.tables().find_stuck_job(site.now) {
         panic!(
             "seed {seed}: a wait raises the alarm for idle cores: {}",
             site.core.status().explain_job(stuck.job)
         );
     }
     let (mut licenses, mut few, mut gpus) = ([0; 2], [0; 3], [0; 3]);
-    for job in site.core.jobs().all().filter_map(|id| site.core.jobs().get(id)) {
+    for job in site.core.tables().job_ids().filter_map(|id| site.core.tables().job(id)) {
         let Some(spec) = job.job().map(|it| it.spec()) else { continue };
         let (wants, user, nodes) =
-            (job.resource_request(), job.uid() as usize, site.core.allocations().nodes_in_use(job.id));
+            (job.resource_request(), job.uid() as usize, site.core.tables().nodes_in_use(job.id));
         let ranks = u64::from(job.cores_and_nodes().0 / spec.needs[0].cores);
         let runs = if spec.options.array.is_some() { ranks } else { (!nodes.is_empty()).into() };
         licenses = [0, 1].map(|at| licenses[at] + runs * wants.policy().licenses.count(["l", "m"][at]));
@@ -442,12 +442,12 @@ fn check_site_rules(site: &SimSite, seed: u64) {
         assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND_NS);
     }
     assert_eq!(
-        site.core.rules().license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
+        site.core.tables().license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
         licenses,
         "seed {seed}"
     );
     assert_eq!(
-        site.core.rules().site_info().queue_gpus.iter().sum::<u64>(),
+        site.core.tables().site_info().queue_gpus.iter().sum::<u64>(),
         gpus.iter().sum::<u64>(),
         "seed {seed}"
     );
@@ -604,7 +604,7 @@ fn random_moves_lose_no_work() {
             causes.push(*cause);
         }
         for (uuid, lost_ns) in &site.kernels.lost_ns {
-            let job = site.core.jobs().job_by_uuid(*uuid).unwrap();
+            let job = site.core.tables().job_by_uuid(*uuid).unwrap();
             let of_job = site.observations.iter().filter(|it| job_of(&it.1) == job);
             let saves = of_job.filter(|it| matches!(it.1, SiteObservation::Asked(_))).count() as u64;
             assert!(*lost_ns <= saves * 40 * SECOND_NS, "seed {seed}: job {job} has lost {lost_ns} ns");
@@ -663,15 +663,15 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"));
         site.run_until(site.now + 45 * SECOND_NS);
         let mut cores = [0; 3];
-        for job in site.core.jobs().all().filter_map(|id| site.core.jobs().get(id)) {
+        for job in site.core.tables().job_ids().filter_map(|id| site.core.tables().job(id)) {
             let (of_ranks, nodes) = job.cores_and_nodes();
             let of_ranks = if job.resource_request().nodes.exclusive { 4 * nodes } else { of_ranks };
             cores[job.uid() as usize] +=
-                of_ranks.max(site.core.allocations().allocation_cores(job.id).map(|it| it.1).sum());
+                of_ranks.max(site.core.tables().allocation_cores(job.id).map(|it| it.1).sum());
         }
         assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
         assert_eq!(
-            site.core.rules().queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
+            site.core.tables().queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
             cores.iter().sum::<u32>()
         );
     }
@@ -680,5 +680,5 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0))).count(),
         120
     );
-    assert!(site.core.rules().queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
+    assert!(site.core.tables().queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
 }

@@ -70,7 +70,7 @@ impl Held {
     fn add(&mut self, site: &SimSite, id: JobId, line: &str) {
         let number =
             |key, default| value_in(line, key).map_or(default, |value| value.parse::<u64>().unwrap());
-        let mut nodes = site.core.allocations().nodes_in_use(id);
+        let mut nodes = site.core.tables().nodes_in_use(id);
         nodes.retain(|(_, cores)| *cores > 0);
         let node_count = nodes.len() as u64;
         let is_whole = line.contains("exclusive") || number("c", 1) == 0;
@@ -129,8 +129,7 @@ impl RandomLimit {
             groups.entry(group).or_default().add(site, *id, line);
         }
         let most = groups.values().map(|held| held.amounts[self.resource]).max().unwrap_or(0);
-        let running =
-            || lines.iter().filter(|(id, _)| !site.core.allocations().nodes_in_use(**id).is_empty());
+        let running = || lines.iter().filter(|(id, _)| !site.core.tables().nodes_in_use(**id).is_empty());
         assert!(
             most <= self.max,
             "DC_SEED={seed}: {most} under {self:?}: {:#?}",
@@ -171,7 +170,7 @@ fn no_random_limit_is_exceeded_and_all_admitted_jobs_end() {
         }
         site.run_until(parse_time_ns("5d"));
         for (id, line) in &lines {
-            let has_ended = !matches!(site.core.jobs().get(*id), Some(job) if job.status().is_none());
+            let has_ended = !matches!(site.core.tables().job(*id), Some(job) if job.status().is_none());
             assert!(
                 has_ended,
                 "DC_SEED={seed}: {line} under {limits:?}: {}",
@@ -208,9 +207,9 @@ fn no_promised_start_is_missed() {
             site.step(ClusterEvent::Deadline);
             let until = site.now + SECOND_NS + random.below(400) * SECOND_NS;
             run_checked(&mut site, until, |site| {
-                for id in lines.keys().filter(|id| site.core.allocations().nodes_in_use(**id).is_empty()) {
+                for id in lines.keys().filter(|id| site.core.tables().nodes_in_use(**id).is_empty()) {
                     if let Some(latest) =
-                        site.core.rules().latest_start(*id).filter(|latest| *latest < Tick::MAX)
+                        site.core.tables().latest_allowed_start(*id).filter(|latest| *latest < Tick::MAX)
                         && !matches!(promises.get(id), Some((earlier, _)) if *earlier <= latest)
                     {
                         let why =

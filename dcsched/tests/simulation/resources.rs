@@ -170,10 +170,10 @@ fn check_request_is_met(request: &ShapeRequest, sizes: &[Room], nodes: &[ScriptN
 fn running(site: &SimSite, job: JobId, array_tasks: Option<u32>) -> Vec<Vec<ScriptNode>> {
     let tasks: Vec<_> = array_tasks.map_or(vec![None], |count| (1..=count).map(Some).collect());
     let nodes = |task| {
-        Some(site.core.allocations().nodes_of_script(
+        Some(site.core.tables().nodes_of_script(
             job,
             task,
-            NodeId(site.core.jobs().placement_of(job, task)?.node),
+            NodeId(site.core.tables().placement_of(job, task)?.node),
         ))
     };
     tasks.into_iter().filter_map(nodes).collect()
@@ -205,19 +205,19 @@ fn check_state(
         assert!(used[0] <= size[0] && used[1] <= size[1] * GIB, "{used:?} of {size:?} are given out");
     }
     let waits = |job: &&JobId| {
-        site.core.jobs().get(**job).is_some_and(|it| it.status().is_none() && it.first_launch().is_none())
+        site.core.tables().job(**job).is_some_and(|it| it.status().is_none() && it.first_launch().is_none())
     };
     if let Some((job, (request, None))) = jobs
         .iter()
         .find(|(job, _)| {
             waits(job)
                 || jobs[job].1.is_some()
-                    && site.core.jobs().get(**job).is_some_and(|it| it.status().is_none())
+                    && site.core.tables().job(**job).is_some_and(|it| it.status().is_none())
         })
         .filter(|_| is_in_order)
     {
         let free = |(at, size): (usize, &Room)| {
-            let node = site.core.nodes().get(NodeId(at as u32 + 1)).unwrap();
+            let node = site.core.tables().node(NodeId(at as u32 + 1)).unwrap();
             let cores = size[0] - u64::from(node.total_and_used_cores().1);
             [cores, size[1] * GIB - node.memory_used_bytes(), size[2] - used[at][2]]
         };
@@ -272,11 +272,11 @@ fn run_seed(seed: u64) {
         site.run_until(end);
         check_state(&site, &sizes, &jobs, is_in_order);
     }
-    assert_eq!(site.core.jobs().unfinished_job_count(), 0);
+    assert_eq!(site.core.tables().unfinished_job_count(), 0);
     assert!(
         site.core
-            .nodes()
-            .all()
+            .tables()
+            .all_nodes()
             .all(|node| node.total_and_used_cores().1 == 0 && node.memory_used_bytes() == 0)
     );
 }
@@ -411,7 +411,7 @@ fn limits_count_the_cores_of_the_chosen_shape() {
         site.submit_shape(script_request(1, 1, None), shape, tasks, 100 * SECOND_NS).unwrap();
         site.run_until(60 * SECOND_NS);
         assert_eq!(
-            (site.core.rules().queue_rows()[0].cores, site.core.rules().fair_share_rows()[0].total_ms),
+            (site.core.tables().queue_rows()[0].cores, site.core.tables().fair_share_rows()[0].total_ms),
             (cores, cores * 60_000)
         );
     }
@@ -456,7 +456,7 @@ fn tasks_of_an_array_get_the_cores_that_their_node_needs_for_their_threads() {
     site.add_node("n2", threaded, &[]);
     let shape = ShapeRequest { cpus_per_task: 6, counts_threads: true, ..tasks(1) };
     site.submit_shape(ResourceRequest::default(), shape, Some(1), 10 * SECOND_NS).unwrap();
-    assert_eq!(site.core.rules().queue_rows()[0].cores, 3);
+    assert_eq!(site.core.tables().queue_rows()[0].cores, 3);
 }
 
 #[test]

@@ -68,8 +68,6 @@ fn put_action(writer: &mut ByteWriter, action: &ClusterAction) {
             put!(writer, &2u8, seq, job_seq, &records::encode(record));
         }
         ClusterAction::Sync => writer.u8(3),
-        // The run fails.
-        ClusterAction::LookupFailed(_) => {}
         ClusterAction::Accepted { request, job, uuid } => put!(writer, &4u8, request, job, uuid),
         ClusterAction::Refused { request, status, text } => put!(writer, &5u8, request, status, text),
         ClusterAction::AllocationGranted { allocation } => put!(writer, &7u8, allocation),

@@ -9,12 +9,16 @@ impl ClusterSimulation {
     /// Ranks of a job must use only the CPUs that its allocation holds. Only a gather shares its cores.
     pub fn check_allocation_cpus(&mut self, node: NodeId, job: JobId, cpus: &CpuSet) {
         let Some(scheduler) = &self.scheduler else { return };
-        let jobs = scheduler.cluster.jobs();
-        if matches!(jobs.get(job), Some(view) if view.kind() == JobKind::Gather) {
+        if matches!(scheduler.cluster.tables().job(job), Some(view) if view.kind() == JobKind::Gather) {
             return;
         }
-        let outer = jobs.get(job).and_then(|view| view.resource_request().allocation);
-        for script in jobs.all().filter(|id| jobs.allocation_cpus(*id).is_some()) {
+        let outer = scheduler.cluster.tables().job(job).and_then(|view| view.resource_request().allocation);
+        for script in scheduler
+            .cluster
+            .tables()
+            .job_ids()
+            .filter(|id| scheduler.cluster.tables().allocation_cpus(*id).is_some())
+        {
             let held = self.disk.allocation_cpus(script, node);
             let is_inside = script == job || outer == Some(script);
             let is_right = if is_inside { cpus.is_subset(&held) } else { !cpus.intersects(&held) };

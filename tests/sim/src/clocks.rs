@@ -47,7 +47,7 @@ impl ClusterSimulation {
             return self.step(ClusterEvent::Resumed { last, is_guessed: false });
         };
         let (known_boot, known_offset) =
-            scheduler.cluster.jobs().time_axis().unwrap_or(([0; 16], INITIAL_AXIS_OFFSET));
+            scheduler.cluster.tables().time_axis().unwrap_or(([0; 16], INITIAL_AXIS_OFFSET));
         self.clock.boot += u128::from(self.random.chance(self.faults.wrong_clocks));
         let boot = self.clock.boot.to_le_bytes();
         self.clock.offset = known_offset;
@@ -83,7 +83,7 @@ impl ClusterSimulation {
                 self.checker.count("clocks corrected")
             }
             ClusterRecord::Job { job, record: Record::Stopping { reason: StopReason::TimeLimit } } => {
-                let view = self.scheduler.as_ref().and_then(|it| it.cluster.jobs().get(job));
+                let view = self.scheduler.as_ref().and_then(|it| it.cluster.tables().job(job));
                 let due =
                     view.and_then(|view| Some(self.clock.job_start_times.get(&job)? + view.time_limit_ns()?));
                 self.checker.require(

@@ -257,7 +257,7 @@ impl ClusterSimulation {
                 self.inject(Self::kill_dcd, at);
             }
         }
-        let nodes = self.scheduler.iter().flat_map(|scheduler| scheduler.cluster.nodes().all());
+        let nodes = self.scheduler.iter().flat_map(|scheduler| scheduler.cluster.tables().all_nodes());
         for node in nodes.filter(|node| node.drain_reason().is_some()).map(|node| node.id).collect::<Vec<_>>()
         {
             self.step(ClusterEvent::Drain { node, drain: false, reason: String::new() });

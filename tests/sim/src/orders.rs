@@ -69,7 +69,7 @@ impl ClusterSimulation {
         self.check_script_nodes(node, id, key);
         self.checker.on_launch_ordered(key, self.node_indices[&node], node, cpus, self.queue.now);
         if let Some(scheduler) = &mut self.scheduler
-            && let Some(view) = scheduler.cluster.jobs().get(id)
+            && let Some(view) = scheduler.cluster.tables().job(id)
             && (view.launch_waits_for_journal(subtask) || view.resource_request().step.is_some())
         {
             scheduler.held_until_durable.insert(job_uuid(job), self.disk.records.len());

@@ -231,8 +231,8 @@ impl ClusterSimulation {
         let Some(SimScheduler { cluster, .. }) = self.scheduler.as_ref().filter(|_| self.is_trace) else {
             return;
         };
-        let jobs = cluster.jobs().all().map(|job| cluster.status().explain_job(job));
-        let nodes = cluster.nodes().all().map(|node| cluster.status().explain_node(node.id));
+        let jobs = cluster.tables().job_ids().map(|job| cluster.status().explain_job(job));
+        let nodes = cluster.tables().all_nodes().map(|node| cluster.status().explain_node(node.id));
         jobs.chain(nodes).for_each(|text| eprint!("{text}"));
     }
 

@@ -85,8 +85,8 @@ impl ClusterSimulation {
         self.step(ClusterEvent::Start);
         // Clients attach again, and learn of jobs that have ended.
         let Some(SimScheduler { cluster, .. }) = &self.scheduler else { return };
-        for id in cluster.jobs().all() {
-            if let Some(view) = cluster.jobs().get(id).filter(|view| view.ended_at().is_some()) {
+        for id in cluster.tables().job_ids() {
+            if let Some(view) = cluster.tables().job(id).filter(|view| view.ended_at().is_some()) {
                 let job = &mut self.jobs[job_index(view.uuid())];
                 (job.id, job.status) = (Some(id), view.status());
             }
@@ -254,7 +254,7 @@ impl ClusterSimulation {
             ClusterAction::CloseStarter { node, job, remove } => {
                 self.send_orders(node, job);
                 let is_removed_later = match &self.scheduler {
-                    Some(scheduler) => !remove && scheduler.cluster.nodes().will_remove_directories(job),
+                    Some(scheduler) => !remove && scheduler.cluster.tables().will_remove_directories(job),
                     None => false,
                 };
                 self.send_to_node(node, ToNode::Close { job, remove, is_removed_later });
@@ -267,7 +267,6 @@ impl ClusterSimulation {
                     (self.jobs[at].id, self.jobs[at].status) = (Some(job), Some(status));
                 }
             }
-            ClusterAction::LookupFailed(failed) => self.checker.fail(ClusterViolation::LookupFailed(failed)),
             ClusterAction::Refused { request, .. } => self.on_refused(request),
             ClusterAction::Merge { job } => {
                 if let Some(at) = self.job_index_of(job) {
@@ -368,7 +367,7 @@ impl ClusterSimulation {
     }
 
     pub fn job_index_of(&self, job: JobId) -> Option<usize> {
-        self.scheduler.as_ref()?.cluster.jobs().get(job).map(|job| job_index(job.uuid()))
+        self.scheduler.as_ref()?.cluster.tables().job(job).map(|job| job_index(job.uuid()))
     }
 
     pub fn on_uplink_message(&mut self, at: usize, link: u64, up: UplinkMessage) {
@@ -382,7 +381,7 @@ impl ClusterSimulation {
 
     fn on_register(&mut self, at: usize, link: u64, registration: Box<NodeRegistration>) {
         if let Some(scheduler) = &self.scheduler
-            && let Some(duplicate) = scheduler.cluster.nodes().duplicate_node(&registration, self.axis_now())
+            && let Some(duplicate) = scheduler.cluster.tables().duplicate_node(&registration, self.axis_now())
         {
             self.checker.count("twins turned away");
             if duplicate == DuplicateNode::HasLease {
@@ -460,7 +459,7 @@ impl ClusterSimulation {
                 // The daemon drains the node before the core learns of a failure.
                 let failed = failed_occupancies(&report);
                 let Some(scheduler) = &mut self.scheduler else { return };
-                let is_in_service = matches!(scheduler.cluster.nodes().get(node), Some(view) if view.drain_reason().is_none());
+                let is_in_service = matches!(scheduler.cluster.tables().node(node), Some(view) if view.drain_reason().is_none());
                 if is_in_service && !failed.is_empty() {
                     for number in failed {
                         scheduler.hook_drains.insert((node, number), self.disk.records.len() + 1);
@@ -475,7 +474,7 @@ impl ClusterSimulation {
             }
             FromNode::Progress { job, ranks, polls_for_checkpoints } => {
                 let Some(scheduler) = &self.scheduler else { return };
-                let Some(job) = scheduler.cluster.jobs().job_by_uuid(job) else { return };
+                let Some(job) = scheduler.cluster.tables().job_by_uuid(job) else { return };
                 self.step(ClusterEvent::Checkpoints { job, progress: ranks, polls_for_checkpoints });
             }
             FromNode::Register(_)

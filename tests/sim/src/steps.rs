@@ -93,8 +93,8 @@ impl ClusterSimulation {
         let task = if job.work.kind == SimJobKind::Array { Some(key.1.0) } else { None };
         let mut numbers = Vec::new();
         let mut names = Vec::new();
-        for held in world.cluster.allocations().nodes_of_script(id, task, node) {
-            let Some(view) = world.cluster.nodes().get(held.node) else { continue };
+        for held in world.cluster.tables().nodes_of_script(id, task, node) {
+            let Some(view) = world.cluster.tables().node(held.node) else { continue };
             numbers.push(held.node);
             names.push(view.name().to_owned());
         }
@@ -134,7 +134,7 @@ impl ClusterSimulation {
                 let name = self
                     .scheduler
                     .as_ref()
-                    .and_then(|it| Some(it.cluster.nodes().get(node)?.name().to_owned()));
+                    .and_then(|it| Some(it.cluster.tables().node(node)?.name().to_owned()));
                 let has_it = |names: &[String]| name.as_ref().is_some_and(|name| names.contains(name));
                 self.checker
                     .attempts
@@ -169,7 +169,7 @@ impl ClusterSimulation {
         // Nobody knows whether a launch had arrived: after a reboot, after two leases and a restart, or while
         // a wrong clock hides the time of the node's boot.
         let is_time_guessed =
-            self.scheduler.as_ref().is_some_and(|it| it.cluster.jobs().is_outage_length_estimated());
+            self.scheduler.as_ref().is_some_and(|it| it.cluster.tables().is_outage_length_estimated());
         let began = self.checker.attempts.get(&script).map_or(0, |run| run.ordered_at);
         let is_in_doubt = |task: &AttemptTrace| {
             let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered_at).count();

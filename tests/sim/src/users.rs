@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 impl ClusterSimulation {
     fn job_id_of(&self, job: usize) -> Option<JobId> {
-        self.scheduler.as_ref()?.cluster.jobs().job_by_uuid(job_uuid(job))
+        self.scheduler.as_ref()?.cluster.tables().job_by_uuid(job_uuid(job))
     }
 
     /// Submits a job, again and again until that is acknowledged.
@@ -61,7 +61,7 @@ impl ClusterSimulation {
             if self
                 .scheduler
                 .as_ref()
-                .is_some_and(|it| it.cluster.admission().must_step_wait(&self.jobs[at].request))
+                .is_some_and(|it| it.cluster.tables().must_step_wait(&self.jobs[at].request))
             {
                 return;
             }
@@ -147,11 +147,11 @@ impl ClusterSimulation {
     /// Releases each held job sooner or later.
     pub fn release_some_held_jobs(&mut self) {
         for at in 0..self.jobs.len() {
-            let view = self.jobs[at].id.and_then(|id| self.scheduler.as_ref()?.cluster.jobs().get(id));
+            let view = self.jobs[at].id.and_then(|id| self.scheduler.as_ref()?.cluster.tables().job(id));
             let has_held_task = |id| {
                 self.scheduler
                     .as_ref()
-                    .is_some_and(|it| it.cluster.jobs().task_holds(id, None).next().is_some())
+                    .is_some_and(|it| it.cluster.tables().task_holds(id, None).next().is_some())
             };
             if view
                 .is_some_and(|view| view.resource_request().waits.held != Hold::No || has_held_task(view.id))
@@ -164,7 +164,7 @@ impl ClusterSimulation {
 
     pub fn change(&mut self, at: usize, change: Change) -> bool {
         let (Some(job), Some(scheduler)) = (self.jobs[at].id, &self.scheduler) else { return false };
-        let is_allowed = scheduler.cluster.admission().check_change(job, &change).is_ok();
+        let is_allowed = scheduler.cluster.tables().check_change(job, &change).is_ok();
         if is_allowed {
             self.step(ClusterEvent::Change { job, change: Box::new(change) });
         }

@@ -36,7 +36,7 @@ pub enum DrainState {
 
 impl WorldView<'_> {
     pub fn job_index_of(&self, id: JobId) -> Option<usize> {
-        let view = self.cluster.jobs().get(id)?;
+        let view = self.cluster.tables().job(id)?;
         Some(job_index(view.uuid()))
     }
 

@@ -12,8 +12,6 @@ pub enum ClusterViolation {
     /// The attempt was abandoned as lost while it ran.
     AbandonedWhileRunning(SimAttemptKey),
     StartedTwice(SimAttemptKey),
-    /// The core has missed a job or node that must exist.
-    LookupFailed(dcsched_core::cluster::FailedLookup),
     /// The two attempts ran on one CPU at once.
     Overbooked(SimAttemptKey, SimAttemptKey),
     /// A rank has CPUs that another allocation holds, or not those of its own.

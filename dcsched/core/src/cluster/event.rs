@@ -1,6 +1,6 @@
 //! Events and actions of the cluster's state machine.
 
-use super::{ControlEvent, FailedLookup, JobId, NodeId, ProviderCommand, SchedulingPolicy, SiteCalendar};
+use super::{ControlEvent, JobId, NodeId, ProviderCommand, SchedulingPolicy, SiteCalendar};
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::{GangMember, Job, JobSpec};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
@@ -435,6 +435,4 @@ pub enum ClusterAction {
         job: JobId,
         status: u8,
     },
-    /// A job or node that must exist does not, which is a bug. The state machine has skipped what needed it.
-    LookupFailed(FailedLookup),
 }

@@ -70,7 +70,7 @@ pub use state::durable::ClusterReplayError;
 pub use state::incidents::PreemptionHistory;
 pub use state::interruptions::ScriptInterruption;
 pub use state::script_steps::ScriptStepHistory;
-pub use tables::{Admission, Allocations, FailedLookup, Jobs, Nodes, Placement, Queues, SiteRules};
+pub use tables::Tables;
 
 use admission::dependencies::DependencyTracker;
 use admission::submit;
@@ -86,10 +86,9 @@ use preemption::{stop_notes, unsaved_work};
 use priority::{fair_share, queue_index};
 use request::Request;
 use scheduling::operator_reservations;
-use state::durable::DurableClusterState;
 use state::live_node::LiveNode;
 use state::time_axis;
-use tables::{AfterSync, Effects, Tables};
+use tables::{AfterSync, Effects};
 
 /// The scheduler's state machine for all jobs and nodes.
 #[derive(Default, Debug)]
@@ -120,11 +119,11 @@ pub struct Cluster {
 impl Cluster {
     #[must_use]
     pub fn new(config: ClusterConfig) -> Self {
-        Self::from_durable(config, DurableClusterState::default())
+        Self::from_tables(Tables { config, ..Tables::default() })
     }
 
-    fn from_durable(config: ClusterConfig, durable: DurableClusterState) -> Self {
-        Self { tables: Tables { config, durable, ..Tables::default() }, ..Self::default() }
+    fn from_tables(tables: Tables) -> Self {
+        Self { tables, ..Self::default() }
     }
 
     /// Applies a journal record, before [`ClusterEvent::Start`]. `spec` decodes a submitted job.
@@ -138,7 +137,7 @@ impl Cluster {
     ) -> Result<(), ClusterReplayError> {
         self.tables.queue_index.drop_node_map();
         self.torn_gap_stop.on_replayed(record);
-        self.tables.durable.apply_record(record, spec)
+        self.tables.apply_record(record, spec)
     }
 
     /// Sets the sequence number of the journal's last record. All records up to that one are durable.
@@ -161,10 +160,10 @@ impl Cluster {
             ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::Heartbeat { .. }
         );
         let is_refused = match &event {
-            ClusterEvent::Registered(node) => self.tables.nodes().duplicate_node(node, now).is_some(),
+            ClusterEvent::Registered(node) => self.tables.duplicate_node(node, now).is_some(),
             _ => false,
         };
-        if is_contact && self.tables.nodes().is_scheduler_isolated(now) {
+        if is_contact && self.tables.is_scheduler_isolated(now) {
             outage::on_outage_over(&mut self.tables, now);
         }
         let changes_nodes = matches!(
@@ -174,7 +173,7 @@ impl Cluster {
         let is_last = matches!(event, ClusterEvent::ShuttingDown);
         self.dispatch(now, event, out);
         if is_last {
-            return self.tables.report_failed_lookups(out);
+            return;
         }
         if is_refused {
             self.tables.nodes.on_refused_contact(now);
@@ -188,7 +187,6 @@ impl Cluster {
             self.after_event(now, out);
         }
         self.tables.journal.start_timing_sync(now);
-        self.tables.report_failed_lookups(out);
     }
 
     fn dispatch(&mut self, now: Tick, event: ClusterEvent, out: &mut Vec<ClusterAction>) {
@@ -240,7 +238,7 @@ impl Cluster {
                 starters::on_unused_directory(&mut self.tables, node, job, out)
             }
             ClusterEvent::NodeRefusedJob { node, job, why } => {
-                if let Some(id) = self.tables.jobs().job_by_uuid(job) {
+                if let Some(id) = self.tables.job_by_uuid(job) {
                     self.tables.set_has_starter(id, node, false);
                 }
                 self.on_node_refused_job(now, node, job, why, out)
@@ -254,12 +252,12 @@ impl Cluster {
                     stop_notes::on_step_subscribed(&mut self.tables, job, out);
                 }
                 deadlines::on_subscriber_count(&mut self.tables, now, job, count);
-                let request = submit::abandon_merge(self.tables.jobs(), job, None);
+                let request = submit::abandon_merge(&self.tables, job, None);
                 self.perform(now, request, out);
             }
             ClusterEvent::Stop { job, reason } => {
                 // The srun or dcrun of a step passes on the SIGTERM of its script's preemption.
-                let is_step = matches!(self.tables.jobs().allocation_of(job), Some(script) if script != job);
+                let is_step = matches!(self.tables.allocation_of(job), Some(script) if script != job);
                 if !is_step || reason != STOPPED_BY_SIGTERM {
                     self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
                 }
@@ -288,9 +286,12 @@ impl Cluster {
             }
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
-                let jobs = self.tables.jobs();
-                let request =
-                    file_protection::record_use_of_checkpoints(jobs, job, &progress, polls_for_checkpoints);
+                let request = file_protection::record_use_of_checkpoints(
+                    &self.tables,
+                    job,
+                    &progress,
+                    polls_for_checkpoints,
+                );
                 self.perform(now, request, out);
                 let has_news = unsaved_work::on_checkpoint_counts(
                     &mut self.tables,
@@ -372,7 +373,7 @@ impl Cluster {
             expiry = expiry.min(Some(since.saturating_add(tables.config.min_job_age_ns)));
         }
         let mut start_time = self.dependencies.next_start_time();
-        if (expiry.is_some() || start_time.is_some()) && tables.jobs().is_outage_length_estimated() {
+        if (expiry.is_some() || start_time.is_some()) && tables.is_outage_length_estimated() {
             expiry = None;
             start_time = None;
         }
@@ -386,14 +387,14 @@ impl Cluster {
             self.downtime.next_deadline(),
             self.node_check_due(),
             self.held_launches.next_deadline(),
-            tables.rules().next_reservation_end().map(|(end, _)| end),
+            tables.next_reservation_end().map(|(end, _)| end),
         ];
         deadlines.into_iter().flatten().min()
     }
 
     fn on_deadlines(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some(node) = self.tables.nodes.pop_expired_lease(now) {
-            if self.tables.nodes().should_extend_expired_leases(now) {
+            if self.tables.should_extend_expired_leases(now) {
                 let config = &self.tables.config;
                 self.tables.nodes.grant_lease(now, node, config.lease_ns, config);
             } else {

@@ -167,7 +167,7 @@ impl Cluster {
                 if !self.preemption.victims().contains_key(&key) {
                     // Suspended processes could not save.
                     if let Some(subtask) = key.subtask
-                        && self.tables.jobs().is_suspended(key.job)
+                        && self.tables.is_suspended(key.job)
                     {
                         let requests = tasks::continue_tasks_of_suspended_array(
                             &mut self.tables,
@@ -205,14 +205,14 @@ impl Cluster {
                 self.perform(now, requests, out);
             }
             Request::LoseNodeIfGoingDown(node) => {
-                if self.tables.nodes().is_node_going_down(node) {
+                if self.tables.is_node_going_down(node) {
                     self.tables.nodes.revoke_lease(node);
                     self.on_lease_ended(now, node, out);
                 }
             }
             Request::SetReboot { node, reboot } => {
                 self.tables.record_control(ControlRecord::Reboot { node, reboot }, out);
-                if self.tables.nodes().is_emptied_for_reboot(node) {
+                if self.tables.is_emptied_for_reboot(node) {
                     self.moves.add(node);
                     self.tables.pass.request_pass();
                 }

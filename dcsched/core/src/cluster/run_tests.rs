@@ -33,7 +33,7 @@ fn kinds_survive_a_replay_and_a_snapshot() {
     });
     for cluster in [&world.cluster, &replayed.cluster, &restored.cluster] {
         for (job, kind) in kinds {
-            assert_eq!(cluster.jobs().get(job).unwrap().kind(), kind, "job {job}");
+            assert_eq!(cluster.tables().job(job).unwrap().kind(), kind, "job {job}");
         }
     }
 }

@@ -46,28 +46,28 @@ impl Scheduler {
     }
 
     pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
-        self.core.admission().complete_shape(uid, request)
+        self.core.tables().complete_shape(uid, request)
     }
 
     pub fn refusal_of_change(&self, job: JobId, change: &Change) -> Option<String> {
-        let error = self.core.admission().check_change(job, change).err()?;
+        let error = self.core.tables().check_change(job, change).err()?;
         Some(error.to_string())
     }
 
     pub fn refusal_of_suspension(&self, job: JobId, is_suspended: bool) -> Option<String> {
-        let error = self.core.admission().check_suspension(job, is_suspended).err()?;
+        let error = self.core.tables().check_suspension(job, is_suspended).err()?;
         Some(error.to_string())
     }
 
     pub fn refusal_of_task_suspension(&self, job: JobId, tasks: &Array) -> Option<String> {
-        let error = self.core.admission().check_task_suspension(job, tasks).err()?;
+        let error = self.core.tables().check_task_suspension(job, tasks).err()?;
         Some(error.to_string())
     }
 
     /// The limit that the daemon puts into the launch of a task, if it is not that of the array.
     pub fn own_task_limit_s(&self, job: JobId, subtask: SubtaskId) -> Option<u32> {
-        let (_, order) = self.core.jobs().task_order(job, subtask)?;
-        self.core.jobs().own_task_limit_s(job, subtask).map(|_| order.time_limit_s)
+        let (_, order) = self.core.tables().task_order(job, subtask)?;
+        self.core.tables().own_task_limit_s(job, subtask).map(|_| order.time_limit_s)
     }
 
     pub fn drain_outcomes(&self, node: NodeId) -> Vec<String> {

@@ -262,7 +262,6 @@ impl Site {
                 self.connect_client(job);
             }
             ClusterAction::Refused { text, .. } => panic!("the submission is refused: {text}"),
-            ClusterAction::LookupFailed(failed) => panic!("{failed}"),
             ClusterAction::WelcomeNode { name, node } => {
                 self.nodes.entry(node).or_insert_with(|| Node::new(node, name)).list();
             }

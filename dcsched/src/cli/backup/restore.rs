@@ -136,7 +136,7 @@ fn is_scheduler_reachable(address: &dc_config::ServiceEndpoint) -> bool {
 /// Estimates when a state directory was copied, in seconds since 1970. Copying may renew the times of files, so the
 /// time of the last submission counts if it is earlier; the scheduler's time axis begins in 1970 too.
 fn estimate_copy_time_s(VerifiedState { store, core, .. }: &VerifiedState) -> Result<u64, CliError> {
-    let submitted_ns = core.jobs().last_submission_time().filter(|ns| *ns > 0).unwrap_or(u64::MAX);
+    let submitted_ns = core.tables().last_submission_time().filter(|ns| *ns > 0).unwrap_or(u64::MAX);
     Ok(unix_time(store.modified()?).min(Duration::from_nanos(submitted_ns)).as_secs())
 }
 
@@ -173,7 +173,7 @@ fn record_restore(
     records.extend(records::encode(&ClusterRecord::Control { record }));
     // Whether jobs kept running after the backup is unknown, so that time counts as a pause.
     let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));
-    for (job, began) in core.jobs().launched_jobs() {
+    for (job, began) in core.tables().launched_jobs() {
         records.extend(records::encode(&ClusterRecord::Paused {
             job,
             until,

@@ -38,7 +38,7 @@ pub fn verify_state(place: &StatePaths) -> Result<VerifiedState, CliError> {
         ))
     })?;
     Ok(VerifiedState {
-        last_job: core.jobs().last_job_id().0.max(last_accounted_job),
+        last_job: core.tables().last_job_id().0.max(last_accounted_job),
         store,
         core,
         aux_state,

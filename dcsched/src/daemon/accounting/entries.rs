@@ -51,7 +51,7 @@ impl EntryBuilder<'_> {
         let mut recent: Vec<_> = ledger.unwritten_entries().iter().cloned().collect();
         let accepts = |list: &[u64], value: u64| list.is_empty() || list.contains(&value);
         let is_wanted = |id: &JobId| {
-            let Some(view) = self.core.jobs().get(*id) else { return false };
+            let Some(view) = self.core.tables().job(*id) else { return false };
             let is_named = accepts(&query.ids, id.0)
                 || matches!(view.resource_request().allocation, Some(script) if query.ids.contains(&script.0));
             is_named && accepts(&query.uids, view.uid().into()) && !matches!(view.phase(), JobPhase::Ended(_))
@@ -71,14 +71,13 @@ impl EntryBuilder<'_> {
     /// Adds what the running ranks and tasks of a job have used so far. The ledger counts each at its end.
     pub(super) fn with_running_attempts(&self, mut entry: AccountingEntry) -> AccountingEntry {
         let id = JobId(entry.id);
-        let Some(view) = self.core.jobs().get(id).filter(|view| !pays_for_idle_cores(view)) else {
+        let Some(view) = self.core.tables().job(id).filter(|view| !pays_for_idle_cores(view)) else {
             return entry;
         };
-        let Some(job) = view.job().filter(|_| entry.parent == 0 && !self.core.allocations().is_gather(id))
-        else {
+        let Some(job) = view.job().filter(|_| entry.parent == 0 && !self.core.tables().is_gather(id)) else {
             return entry;
         };
-        let meter = self.core.allocations().meter(id);
+        let meter = self.core.tables().job_meter(id);
         let mut charge_ms = entry.charge_ms();
         for subtask in job.all_running().iter().map(|running| running.subtask) {
             let Some(running) = self.aux_state.ledger.running_attempt(id, subtask) else { continue };
@@ -86,7 +85,7 @@ impl EntryBuilder<'_> {
             if running.shares_rank && job.spec().is_gang() {
                 continue;
             }
-            let suspended_since = self.core.jobs().task_suspended_since(id, subtask);
+            let suspended_since = self.core.tables().task_suspended_since(id, subtask);
             let until = suspended_since.unwrap_or(view.run_time_end(clock::now()));
             let ran_ms = until.saturating_sub(running.since) / 1_000_000;
             entry.core_ms += ran_ms * held.cores;
@@ -102,9 +101,9 @@ impl EntryBuilder<'_> {
     pub(super) fn accounting_entry(&self, job: JobId) -> Option<AccountingEntry> {
         let described = self.job_cache.decoded_job(self.core, job)?;
         let record = &described.record;
-        let view = self.core.jobs().get(job)?;
+        let view = self.core.tables().job(job)?;
         let wants = view.resource_request();
-        let outer = wants.allocation.and_then(|id| self.core.jobs().get(id)).unwrap_or(view);
+        let outer = wants.allocation.and_then(|id| self.core.tables().job(id)).unwrap_or(view);
         let ticket = &outer.resource_request().scheduling;
         let policy = outer.resource_request().policy();
         let used = self.aux_state.ledger.accounting_entry(
@@ -114,7 +113,7 @@ impl EntryBuilder<'_> {
         );
         let mut used = self.with_cpu_count(self.with_measurements(used), &view);
         // A gather only shares cores, and mostly sleeps.
-        if self.core.allocations().is_gather(job) {
+        if self.core.tables().is_gather(job) {
             used.charged_ms = 0;
         }
         let mut nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(job).collect();
@@ -123,7 +122,7 @@ impl EntryBuilder<'_> {
             used = self.with_script_nodes(used, None, first);
             // As in Slurm, a script that ran again has the nodes of its last run.
             if first != NodeId::NONE && view.rerun_count() > 0 {
-                let last_run = self.core.allocations().nodes_of_script(job, None, first);
+                let last_run = self.core.tables().nodes_of_script(job, None, first);
                 nodes.retain(|node| last_run.iter().any(|held| held.node == *node));
             }
             used.nodes = self.booked_node_count(job, nodes.len());
@@ -134,7 +133,7 @@ impl EntryBuilder<'_> {
         let bill = self.aux_state.ledger.bills.get(&job);
         let peak = match bill {
             Some(bill) if pays_for_idle_cores(&view) => self.peak_of_all_runs(job, bill),
-            _ => peak_of_ranks(&view, self.core.allocations().meter(job), used.cores, gpus),
+            _ => peak_of_ranks(&view, self.core.tables().job_meter(job), used.cores, gpus),
         };
         let entry = AccountingEntry {
             eligible_ms: match wants.waits.begin_ns {
@@ -187,7 +186,7 @@ impl EntryBuilder<'_> {
 
     /// The size of a job or run that has used so many nodes. A replacement for a lost node makes a script no larger.
     pub(super) fn booked_node_count(&self, job: JobId, used_count: usize) -> u64 {
-        if let Some(view) = self.core.jobs().get(job)
+        if let Some(view) = self.core.tables().job(job)
             && let Some(shape) = &view.resource_request().shape
             && shape.nodes_max > 0
             && !self.job_cache.is_array(job)
@@ -201,10 +200,10 @@ impl EntryBuilder<'_> {
     /// threads, and booked in cores like all jobs.
     fn with_cpu_count(&self, used: AccountingEntry, view: &JobView<'_>) -> AccountingEntry {
         let counts =
-            self.aux_state.ledger.nodes_used_by(view.id).map(|node| self.core.nodes().cpus_per_core(node));
+            self.aux_state.ledger.nodes_used_by(view.id).map(|node| self.core.tables().cpus_per_core(node));
         let Some(per_core) = counts.min().filter(|count| *count > 1).map(u64::from) else { return used };
         let request = view.resource_request();
-        let script = request.step.as_ref().and(request.allocation).and_then(|id| self.core.jobs().get(id));
+        let script = request.step.as_ref().and(request.allocation).and_then(|id| self.core.tables().job(id));
         let shape = script.and_then(|script| script.resource_request().shape.as_deref());
         if !matches!(shape, Some(shape) if shape.counts_threads) {
             return AccountingEntry { cpus: used.cores * per_core, ..used };
@@ -232,7 +231,7 @@ impl EntryBuilder<'_> {
         }
         // The allocation of a requeued script is gone, but its node is still known.
         let entry = AccountingEntry { batch_host: node_name(self.core, first), ..entry };
-        let nodes = self.core.allocations().nodes_of_script(JobId(entry.id), task, first);
+        let nodes = self.core.tables().nodes_of_script(JobId(entry.id), task, first);
         let Some(own) = nodes.first().filter(|own| own.node == first) else { return entry };
         AccountingEntry {
             cpus: entry.cpus.max(nodes.iter().map(|held| u64::from(held.allocated_cpus)).sum()),
@@ -249,7 +248,7 @@ impl EntryBuilder<'_> {
         let gpus_in = |request: &GresCounts| u64::from(request.get(GPU_KIND).unwrap_or(0));
         if let Some(holds) = view.resource_request().own_allocation.as_ref().filter(|_| used.started_ms > 0) {
             let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
-            let gpus = self.core.allocations().gpus_held(view.id).max(asked);
+            let gpus = self.core.tables().gpus_held(view.id).max(asked);
             return (gpus, gpus.saturating_mul(used.elapsed_ms));
         }
         let Some(job) = view.job() else { return (0, 0) };

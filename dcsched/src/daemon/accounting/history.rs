@@ -47,7 +47,7 @@ impl EntryBuilder<'_> {
     /// The entry of a running job, with the core and GPU time that its measured use is to be compared with. That
     /// includes the attempts that run, which the ledger adds only at their end, and stops at the latest sample.
     fn with_measured_core_time(&self, of: RunId, mut entry: AccountingEntry) -> AccountingEntry {
-        let Some(view) = self.core.jobs().get(of.job) else { return entry };
+        let Some(view) = self.core.tables().job(of.job) else { return entry };
         let Some(job) = view.job() else { return entry };
         let series = self.usage.complete_series(&self.aux_state.histories, of);
         let unsampled_ms =
@@ -87,7 +87,7 @@ impl EntryBuilder<'_> {
 
     /// What the core has of a job's history.
     fn history_of_core(&self, job: JobId, with_records: bool) -> Option<StoredHistory> {
-        let view = self.core.jobs().get(job)?;
+        let view = self.core.tables().job(job)?;
         let histories = &self.aux_state.histories;
         let mut history = StoredHistory {
             cause: self.job_cache.failure_reason(self.core, job, Audience::Owner),
@@ -122,7 +122,7 @@ impl EntryBuilder<'_> {
             own: histories.unwritten(of),
             whole: histories.unwritten(RunId::of_job(of.job)),
             of_core: self.history_of_core(of.job, with_records),
-            has_ended: !matches!(self.core.jobs().get(of.job), Some(view) if view.ended_at().is_none()),
+            has_ended: !matches!(self.core.tables().job(of.job), Some(view) if view.ended_at().is_none()),
         };
         if !query.has_ended
             && let Some(mut entry) = self.open_entry(of)

@@ -72,7 +72,7 @@ impl Accounting {
         let started: Vec<JobId> = journal.aux_state().ledger.started_jobs().collect();
         for id in started {
             let Some(view) =
-                core.jobs().get(id).filter(|view| !view.is_script() && !pays_for_idle_cores(view))
+                core.tables().job(id).filter(|view| !view.is_script() && !pays_for_idle_cores(view))
             else {
                 continue;
             };

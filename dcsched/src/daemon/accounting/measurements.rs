@@ -51,8 +51,8 @@ impl Accounting {
         job: JobUuid,
         sample: UsageSample,
     ) -> Result<(), DaemonError> {
-        let unended_job = |id| core.jobs().get(id).filter(|view| view.ended_at().is_none());
-        let Some(view) = core.jobs().job_by_uuid(job).and_then(unended_job) else { return Ok(()) };
+        let unended_job = |id| core.tables().job(id).filter(|view| view.ended_at().is_none());
+        let Some(view) = core.tables().job_by_uuid(job).and_then(unended_job) else { return Ok(()) };
         if let Some((subtask, attempt)) = sample.script {
             let running_attempt =
                 view.job().and_then(|job| job.running(subtask)).map(|running| running.attempt);
@@ -71,7 +71,7 @@ impl Accounting {
     }
 
     pub fn on_starter_gone(&mut self, core: &Cluster, node: NodeId, job: JobUuid) {
-        if let Some(view) = core.jobs().job_by_uuid(job).and_then(|id| core.jobs().get(id)) {
+        if let Some(view) = core.tables().job_by_uuid(job).and_then(|id| core.tables().job(id)) {
             self.usage.on_processes_gone(measured_job(&view, None), node);
         }
     }
@@ -143,7 +143,7 @@ impl DecisionRecorder<'_> {
     pub fn close_history(&mut self, entry: &AccountingEntry, cause: String) -> Result<(), DaemonError> {
         let of = RunId::of_entry(entry);
         let histories = &self.journal.aux_state().histories;
-        let Some(view) = self.core.jobs().get(of.job) else { return Ok(()) };
+        let Some(view) = self.core.tables().job(of.job) else { return Ok(()) };
         let mut closing = HistoryClosing {
             of,
             cause,

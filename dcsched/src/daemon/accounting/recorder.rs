@@ -90,11 +90,11 @@ impl DecisionRecorder<'_> {
             }
             ClusterRecord::Requeued { job } => self.record_interrupted_run(job),
             ClusterRecord::AllocationBegan { allocation, .. }
-                if self.core.jobs().get(allocation).is_some() =>
+                if self.core.tables().job(allocation).is_some() =>
             {
                 self.record_allocation(allocation)
             }
-            ClusterRecord::TaskHolds { job, .. } if matches!(self.core.jobs().get(job), Some(view) if view.status().is_none()) => {
+            ClusterRecord::TaskHolds { job, .. } if matches!(self.core.tables().job(job), Some(view) if view.status().is_none()) => {
                 self.record_allocation(job)
             }
             // A running script loses a node, or gets a replacement.
@@ -127,17 +127,17 @@ impl DecisionRecorder<'_> {
                 self.record_clock()
             }
             Record::Requeued { subtask } => self.record_requeue_after_end(job, subtask),
-            Record::Node { cores, .. } if matches!(self.core.jobs().get(job), Some(view) if view.resource_request().nodes.exclusive) =>
+            Record::Node { cores, .. } if matches!(self.core.tables().job(job), Some(view) if view.resource_request().nodes.exclusive) =>
             {
                 self.record_held_cores(job, cores)?;
-                self.record_billing(job, self.core.allocations().meter(job).held())
+                self.record_billing(job, self.core.tables().job_meter(job).held())
             }
             Record::Measured { subtask, ran_ns, kept_ns: checkpointed_ns, .. } => {
                 let reported = self.take_reported_usage();
                 self.record_attempt_usage(job, subtask, ran_ns, AttemptUsage { checkpointed_ns, ..reported })
             }
             Record::GivenUp { subtask, .. } | Record::AttemptFailed { subtask, .. } => {
-                if let Some(view) = self.core.jobs().get(job)
+                if let Some(view) = self.core.tables().job(job)
                     && view.is_script()
                     && !self.job_cache.is_array(job)
                 {
@@ -146,7 +146,7 @@ impl DecisionRecorder<'_> {
                 }
                 self.record_unmeasured_attempt(job, subtask)
             }
-            Record::Ended { status } => match self.core.jobs().get(job) {
+            Record::Ended { status } => match self.core.tables().job(job) {
                 Some(view) => self.record_job_end(&view, status),
                 None => Ok(()),
             },
@@ -199,7 +199,7 @@ impl DecisionRecorder<'_> {
     fn record_interrupted_run(&mut self, job: JobId) -> Result<(), DaemonError> {
         self.record_clock()?;
         // A job that names several queues may get another one for its next run.
-        let earlier = self.core.jobs().get(job).and_then(|view| view.queue_of_requeued_run());
+        let earlier = self.core.tables().job(job).and_then(|view| view.queue_of_requeued_run());
         if let Some((queue, _)) = &earlier
             && let Some(interim) = self.interim(job)
         {
@@ -209,7 +209,7 @@ impl DecisionRecorder<'_> {
             })))?;
         }
         let cause = self.interruptions.remove(&job).unwrap_or(Interruption::Requeued);
-        let mut entries = match self.core.jobs().get(job) {
+        let mut entries = match self.core.tables().job(job) {
             Some(view) if !self.job_cache.is_array(job) => {
                 self.entries().interrupted_run_entries(&view, cause)
             }
@@ -243,7 +243,7 @@ impl DecisionRecorder<'_> {
             return Ok(());
         }
         let is_ending =
-            || matches!(self.core.jobs().get(job), Some(view) if view.phase() != JobPhase::Running);
+            || matches!(self.core.tables().job(job), Some(view) if view.phase() != JobPhase::Running);
         let (subtask, outcome) = match *record {
             Record::Done { subtask, .. } => (subtask, Some(Outcome::Exited(exit::OK))),
             Record::AttemptFailed { subtask, outcome, retry: false, .. } => (subtask, Some(outcome)),
@@ -288,7 +288,7 @@ impl DecisionRecorder<'_> {
         record: &Record,
     ) -> Option<AccountingEntry> {
         let entries = self.entries();
-        let view = self.core.jobs().get(job)?;
+        let view = self.core.tables().job(job)?;
         if let Record::GivenUp { attempt, .. } = *record
             && view.is_script()
             && !matches!(view.interruption(subtask), Some(lost) if lost.attempt == Some(attempt))
@@ -312,7 +312,7 @@ impl DecisionRecorder<'_> {
             // The journal has a status in place of SIGTERM, which there stands for a cancelled task.
             task.signal = signal.into();
         }
-        let view = self.core.jobs().get(job)?;
+        let view = self.core.tables().job(job)?;
         if self.has_given_up_run_ended(&view, subtask)
             && let Some(requeued_ms) = self.ledger().reruns.task_requeued_ms(job, subtask)
         {
@@ -366,7 +366,7 @@ impl DecisionRecorder<'_> {
     }
 
     fn record_allocation(&mut self, job: JobId) -> Result<(), DaemonError> {
-        let held = self.core.allocations().meter(job).held();
+        let held = self.core.tables().job_meter(job).held();
         self.record_held_cores(job, held.cores as u32)?;
         self.record_billing(job, held)
     }
@@ -386,8 +386,8 @@ impl DecisionRecorder<'_> {
     pub fn reprice_running_jobs(&mut self) -> Result<(), DaemonError> {
         let started: Vec<JobId> = self.ledger().started_jobs().collect();
         for job in started {
-            let Some(view) = self.core.jobs().get(job).filter(pays_for_idle_cores) else { continue };
-            let meter = self.core.allocations().meter(job);
+            let Some(view) = self.core.tables().job(job).filter(pays_for_idle_cores) else { continue };
+            let meter = self.core.tables().job_meter(job);
             let held = match self.ledger().bills.get(&job) {
                 // A requeued job is billed when it starts again.
                 Some(bill) if !bill.has_peak() && !self.ledger().is_running(job) => continue,
@@ -412,7 +412,7 @@ impl DecisionRecorder<'_> {
 
     /// Whether a subtask shares its MPI rank with an earlier one, which is charged for the rank's process.
     fn shares_rank(&self, id: JobId, subtask: SubtaskId) -> bool {
-        matches!(self.core.jobs().get(id).and_then(|view| view.job()), Some(job) if job.spec().is_gang())
+        matches!(self.core.tables().job(id).and_then(|view| view.job()), Some(job) if job.spec().is_gang())
             && matches!(self.ledger().running_attempt(id, subtask), Some(running) if running.shares_rank)
     }
 
@@ -424,7 +424,7 @@ impl DecisionRecorder<'_> {
         usage: AttemptUsage,
     ) -> Result<(), DaemonError> {
         let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
-        let Some(view) = self.core.jobs().get(job) else { return Ok(()) };
+        let Some(view) = self.core.tables().job(job) else { return Ok(()) };
         self.measure_ended_attempt(&view, subtask, process);
         let Some(spec) = view.job().map(|job| job.spec()) else { return Ok(()) };
         let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
@@ -436,7 +436,7 @@ impl DecisionRecorder<'_> {
             peak_bytes: process.peak_bytes,
             cells: need.cells,
         };
-        let meter = self.core.allocations().meter(job);
+        let meter = self.core.tables().job_meter(job);
         let needs_bill = meter.weights != Default::default()
             || !spec.options.resources.is_empty()
             || self.ledger().bills.contains_key(&job);

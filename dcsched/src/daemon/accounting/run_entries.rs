@@ -71,9 +71,8 @@ impl EntryBuilder<'_> {
     }
 
     pub(super) fn has_node_failed(&self, node: NodeId) -> bool {
-        let nodes = self.core.nodes();
-        nodes.shown_node_state(node) == Some(NodeState::Down)
-            || matches!(nodes.get(node), Some(view) if view.state == NodeState::Lost)
+        self.core.tables().shown_node_state(node) == Some(NodeState::Down)
+            || matches!(self.core.tables().node(node), Some(view) if view.state == NodeState::Lost)
     }
 
     /// Whether an operator has set a node of this run down, which stops the run unless it has `--no-kill`.
@@ -82,13 +81,13 @@ impl EntryBuilder<'_> {
         let nodes: Vec<NodeId> = match (self.job_cache.array(view.id), ledger.reruns.job(view.id)) {
             (Some(array), _) => {
                 let first = super::measurements::node_of(view, subtask).unwrap_or(NodeId::NONE);
-                self.core.allocations().nodes_of_task_with_lost(view.id, array.index(subtask), first)
+                self.core.tables().nodes_of_task_with_lost(view.id, array.index(subtask), first)
             }
             // A script's allocation is gone by now, so only the ledger knows its nodes.
             (None, Some(requeued)) => requeued.nodes.iter().copied().collect(),
             (None, None) => ledger.nodes_used_by(view.id).collect(),
         };
-        let is_down = |node| self.core.nodes().shown_node_state(node) == Some(NodeState::Down);
+        let is_down = |node| self.core.tables().shown_node_state(node) == Some(NodeState::Down);
         !view.resource_request().no_kill && nodes.into_iter().any(is_down)
     }
 
@@ -121,7 +120,7 @@ impl EntryBuilder<'_> {
     /// Gives a run its own size. Other nodes or another queue may make it smaller than the runs before it.
     fn with_size_of_present_run(&self, run: AccountingEntry) -> AccountingEntry {
         let job = JobId(run.id);
-        let is_billed_whole = matches!(self.core.jobs().get(job), Some(view) if pays_for_idle_cores(&view));
+        let is_billed_whole = matches!(self.core.tables().job(job), Some(view) if pays_for_idle_cores(&view));
         let peak = match self.aux_state.ledger.bills.get(&job) {
             Some(bill) if is_billed_whole && bill.has_peak() => bill.peak,
             _ => return run,

@@ -37,7 +37,7 @@ impl EntryBuilder<'_> {
         let Some((script, step)) = request.allocation.zip(request.step.as_deref()) else { return entry };
         let nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(view.id).collect();
         let Some(first) = nodes.first() else { return entry };
-        let mut of_script = self.core.allocations().nodes_of_script(script, step.task, *first);
+        let mut of_script = self.core.tables().nodes_of_script(script, step.task, *first);
         of_script.retain(|held| nodes.binary_search(&held.node).is_ok());
         let by_node = match &request.step_layout {
             Some(layout) => &layout.resources[..],

@@ -112,14 +112,14 @@ impl EntryBuilder<'_> {
         subtask: SubtaskId,
     ) -> Option<AccountingEntry> {
         let id = JobId(array.id);
-        let view = self.core.jobs().get(id)?;
+        let view = self.core.tables().job(id)?;
         let indices = self.job_cache.array(id)?;
         let index = indices.index(subtask)?;
         let requeued_ms = self.aux_state.ledger.reruns.task_requeued_ms(id, subtask);
         Some(AccountingEntry {
             number: if array.number == 0 { 0 } else { view.number_of(Some(indices), Some(index)) },
             submitted_ms: requeued_ms.unwrap_or(array.submitted_ms),
-            limit_ms: u64::from(self.core.jobs().task_limit_s(id, subtask)) * 1000,
+            limit_ms: u64::from(self.core.tables().task_limit_s(id, subtask)) * 1000,
             restarts: view.run_count_before(subtask).into(),
             ..empty_task_entry(array, index, index.to_string())
         })
@@ -132,7 +132,7 @@ impl EntryBuilder<'_> {
     ) -> Option<AccountingEntry> {
         let id = JobId(array.id);
         let running = self.aux_state.ledger.running_attempt(id, subtask)?;
-        let view = self.core.jobs().get(id)?;
+        let view = self.core.tables().job(id)?;
         let job = view.job()?;
         let options = &job.spec().options;
         let index = options.array.as_ref()?.index(subtask)?;
@@ -144,18 +144,18 @@ impl EntryBuilder<'_> {
                 used.core_us / u64::from(job.spec().needs.get(subtask.index())?.cores.max(1)) / 1000
             }
             None => {
-                let suspended_since = self.core.jobs().task_suspended_since(id, subtask);
+                let suspended_since = self.core.tables().task_suspended_since(id, subtask);
                 let counted_until = suspended_since.unwrap_or(view.run_time_end(clock::now()));
                 counted_until.saturating_sub(running.since) / 1_000_000
             }
         };
         let uncounted_ms =
             self.reported.usage.age_ns.saturating_add(self.reported.usage.paused_ns) / 1_000_000;
-        let held = self.core.allocations().meter(id).of_subtask(subtask)?;
+        let held = self.core.tables().job_meter(id).of_subtask(subtask)?;
         let cores = held.cores;
         let mut names = Vec::new();
         if node != NodeId::NONE {
-            let nodes = self.core.allocations().nodes_of_task_with_lost(id, Some(index), node);
+            let nodes = self.core.tables().nodes_of_task_with_lost(id, Some(index), node);
             names.extend(nodes.into_iter().map(|node| node_name(self.core, node)));
         }
         let task = self.unstarted_task_entry(array, subtask)?;
@@ -192,7 +192,7 @@ impl EntryBuilder<'_> {
     pub(super) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
         let id = JobId(array.id);
         // An unmet dependency may end an array in the step that submits it, before the cache has its indices.
-        let is_array = matches!(self.core.jobs().get(id), Some(view) if view.kind() == JobKind::Array);
+        let is_array = matches!(self.core.tables().job(id), Some(view) if view.kind() == JobKind::Array);
         let described = if is_array && !self.job_cache.is_array(id) {
             self.job_cache.decoded_job(self.core, id)
         } else {
@@ -203,7 +203,8 @@ impl EntryBuilder<'_> {
             None => self.job_cache.array(id),
         };
         let Some(indices) = indices else { return Vec::new() };
-        let states = self.core.jobs().get(id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
+        let states =
+            self.core.tables().job(id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
         let reruns = &self.aux_state.ledger.reruns;
         let mut single_count = 0;
         let mut entries = Vec::new();
@@ -222,8 +223,8 @@ impl EntryBuilder<'_> {
                 SubtaskPhase::Failed if outcome != Some(Outcome::CANCELLED) => {}
                 SubtaskPhase::Computing => {
                     let Some(mut task) = self.running_task_entry(array, subtask) else { continue };
-                    if self.core.jobs().is_suspended(id)
-                        || self.core.jobs().task_suspended_since(id, subtask).is_some()
+                    if self.core.tables().is_suspended(id)
+                        || self.core.tables().task_suspended_since(id, subtask).is_some()
                     {
                         task.state = JobState::Suspended.word().to_owned();
                         task.cause = SUSPENDED_CAUSE.to_owned();
@@ -238,7 +239,7 @@ impl EntryBuilder<'_> {
                     let ended_ms = cancelled_ms.unwrap_or(array.ended_ms).min(array.ended_ms);
                     if single_count < WAITING_TASK_ENTRIES_MAX
                         && (reruns.task_requeued_ms(id, subtask).is_some()
-                            || self.core.jobs().own_task_limit_s(id, subtask).is_some())
+                            || self.core.tables().own_task_limit_s(id, subtask).is_some())
                         && let Some(task) = self.unstarted_task_entry(array, subtask)
                     {
                         single_count += 1;
@@ -255,14 +256,14 @@ impl EntryBuilder<'_> {
                 }
             }
         }
-        let numbered = |list: AccountingEntry| match (self.core.jobs().get(id), Array::parse(&list.tasks)) {
+        let numbered = |list: AccountingEntry| match (self.core.tables().job(id), Array::parse(&list.tasks)) {
             (Some(view), Ok(tasks)) => {
                 AccountingEntry { number: view.number_of_tasks(Some(indices), Some(&tasks)), ..list }
             }
             _ => list,
         };
         let limit_s = match waiting.first().and_then(|index| indices.subtask(*index)) {
-            Some(subtask) => self.core.jobs().task_limit_s(id, subtask),
+            Some(subtask) => self.core.tables().task_limit_s(id, subtask),
             None => 0,
         };
         for list in index_list_entries(array, waiting) {

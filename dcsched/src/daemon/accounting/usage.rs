@@ -69,7 +69,7 @@ impl Accounting {
     pub fn node_usage_rows(&self, core: &Cluster, names: &[String], with_series: bool) -> Vec<NodeUsage> {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let mut rows = Vec::new();
-        for node in core.nodes().all().filter(|node| names.is_empty() || names.contains(node.name())) {
+        for node in core.tables().all_nodes().filter(|node| names.is_empty() || names.contains(node.name())) {
             let series = match self.usage.node_usage(node.id) {
                 Some((_, series)) if with_series && rows.len() < NODE_SERIES_MAX => series.clone(),
                 _ => Default::default(),

@@ -74,15 +74,15 @@ impl HealthView<'_> {
     }
     /// The nodes that no provider supplies. Providers' nodes come and go by design.
     pub fn permanent_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
-        self.core.nodes().all().filter(|node| !self.providers.supplies_node(node.name()))
+        self.core.tables().all_nodes().filter(|node| !self.providers.supplies_node(node.name()))
     }
 
     /// Whether a node is lost without being drained, switched off, rebooted or in maintenance.
     pub fn is_unexpectedly_lost(&self, node: &NodeView<'_>) -> bool {
         node.state == NodeState::Lost
             && node.drain_reason().is_none()
-            && self.core.nodes().shown_node_state(node.id).is_none()
-            && !self.core.nodes().is_in_maintenance(node.id, clock::now())
+            && self.core.tables().shown_node_state(node.id).is_none()
+            && !self.core.tables().is_in_maintenance(node.id, clock::now())
     }
 
     /// How full a connected node's spool is; 0: unknown.
@@ -225,10 +225,10 @@ impl HealthView<'_> {
             return None;
         }
         // After a restart, the nodes that have not reported yet make any job look stuck, and no core idle.
-        if !self.core.nodes().unreported_nodes().is_empty() {
+        if !self.core.tables().unreported_nodes().is_empty() {
             return Some(HealthFinding::Unclear);
         }
-        let stuck = self.core.rules().find_stuck_job(clock::now())?;
+        let stuck = self.core.tables().find_stuck_job(clock::now())?;
         HealthFinding::from_thresholds(stuck.waited_ns, 0, limit_ns, || {
             let job = stuck.job;
             let waited = timespec_from_seconds(stuck.waited_ns / 1_000_000_000);

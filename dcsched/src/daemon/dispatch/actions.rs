@@ -23,7 +23,7 @@ fn log_decision(core: &Cluster, decision: &ClusterRecord) {
     match decision {
         ClusterRecord::NodeSeen { node, name } => info!(node = name, number = %node, "a new node"),
         ClusterRecord::NodeUp { node } => info!(node = node_name(core, *node), "up"),
-        ClusterRecord::NodeLost { node } if core.nodes().shown_node_state(*node).is_none() => {
+        ClusterRecord::NodeLost { node } if core.tables().shown_node_state(*node).is_none() => {
             warn!(node = node_name(core, *node), "lost: its lease has ended, its work goes to others");
         }
         ClusterRecord::NodeDrain { node, drain: true, reason } => {
@@ -72,9 +72,6 @@ impl Daemon {
             }
             ClusterAction::AllocationGranted { allocation } => info!(%allocation, "allocation granted"),
             ClusterAction::AllocationEnded { allocation } => info!(%allocation, "allocation ended"),
-            ClusterAction::LookupFailed(failed) => {
-                tracing::error!("internal error, please report it: {failed}")
-            }
             ClusterAction::WelcomeNode { name, node } => {
                 let epoch = self.journal.epoch();
                 if let Some(digest) =
@@ -208,7 +205,7 @@ impl Daemon {
         self.announce_decision(job_seq, decision);
         self.statistics.on_decision(&self.core, decision);
         if let ClusterRecord::Job { job, record: Record::Ended { status } } = *decision
-            && let Some(view) = self.core.jobs().get(job)
+            && let Some(view) = self.core.tables().job(job)
         {
             notify::journal_notification(&mut self.journal, &self.core, &self.job_cache, &view, status)?;
             self.metrics.on_ended(view.end_state(status));
@@ -251,7 +248,8 @@ impl Daemon {
                         self.attempts.on_ended(job, subtask);
                         self.warnings.on_ended(job, Some(subtask));
                         // A script's next run must not start with the SIGSTOP of this one.
-                        if matches!(self.core.jobs().get(job), Some(view) if view.kind() == JobKind::Script) {
+                        if matches!(self.core.tables().job(job), Some(view) if view.kind() == JobKind::Script)
+                        {
                             self.links.stop_signals.on_job_ended(job);
                         }
                     }
@@ -349,7 +347,7 @@ impl Daemon {
     }
 
     fn on_job_ended(&mut self, job: JobId, status: u8) {
-        let Some(view) = self.core.jobs().get(job) else { return };
+        let Some(view) = self.core.tables().job(job) else { return };
         let subtasks = self.job_cache.job_size(job).subtasks;
         if !view.end_reason().is_empty() && !self.links.has_reached_a_node(job) {
             // No node could report the reason.

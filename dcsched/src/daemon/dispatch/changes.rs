@@ -100,7 +100,7 @@ impl Daemon {
             i32::from(signal) == nix::libc::SIGKILL && stop::is_step_of_restarting_script(&self.core, &view);
         let only = shown.and_then(|shown| self.job_cache.subtask_from_user_number(job, shown));
         if let Some(task) = only
-            && self.core.jobs().task_suspended_since(job, task).is_some()
+            && self.core.tables().task_suspended_since(job, task).is_some()
         {
             return Err(format!(
                 "that task of job {job} is suspended, and gets no signal: cancel it, or have an operator continue it"
@@ -211,7 +211,7 @@ impl Daemon {
         let changes = change::check_changes(&mut self.core, &self.job_cache, caller, jobs, change, answers)?;
         let mut lines = answers.warnings();
         for (job, mut change) in changes {
-            let owner = self.core.jobs().get(job).map(|view| view.uid());
+            let owner = self.core.tables().job(job).map(|view| view.uid());
             if change.held == Some(Hold::ByUser) && owner != caller.principal.uid() {
                 change.held = Some(Hold::ByOperator);
             }
@@ -268,7 +268,7 @@ impl Daemon {
             operator::drain_reply_text(names)
         } else {
             let mut text = operator::resume_reply_text(&self.core, names, &nodes);
-            nodes.retain(|node| self.core.nodes().is_reboot_pending(*node));
+            nodes.retain(|node| self.core.tables().is_reboot_pending(*node));
             // A health check that resumes its node knows nothing of a reboot.
             if !is_from_node && let Some(line) = operator::nodes_line(&self.core, "\nnot rebooted", &nodes) {
                 self.step_core(ClusterEvent::Control(ControlEvent::CancelReboot { nodes }))?;

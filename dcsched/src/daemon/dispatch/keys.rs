@@ -80,7 +80,7 @@ impl Daemon {
         let own_node = self
             .connections
             .key_name(caller.connection)
-            .and_then(|name| self.core.nodes().node_by_name(name));
+            .and_then(|name| self.core.tables().node_by_name(name));
         let node_of_job = match (own_node, enrolment.job) {
             (Some(node), Some(job)) if self.links.has_starter(JobId(job), node) => Some(node),
             _ => None,

@@ -23,7 +23,7 @@ impl Daemon {
         };
         let is_first = self.job_cache.record_starter_node(job, node);
         let place = self.links.starter_placement(&self.core, node, job);
-        let Some(view) = self.core.jobs().get(job) else { return };
+        let Some(view) = self.core.tables().job(job) else { return };
         // The earlier runs of a resumed job may have written this node's output files.
         let is_first = is_first && view.resource_request().resume_state.is_empty();
         // A single script is the only writer of its files, and truncates them itself.
@@ -49,7 +49,7 @@ impl Daemon {
         mut order: AttemptLaunch,
     ) -> Result<(), DaemonError> {
         let AttemptLaunch { subtask, attempt, .. } = order;
-        let Some(view) = self.core.jobs().get(job) else { return Ok(()) };
+        let Some(view) = self.core.tables().job(job) else { return Ok(()) };
         let is_late = match self.journal.aux_state().ledger.running_attempt(job, subtask) {
             Some(running) => clock::now().saturating_sub(running.since) > LATE_LAUNCH_NS,
             None => false,
@@ -100,8 +100,8 @@ impl Daemon {
         self.links.ask_for_output_clock(&mut self.connections, node, record.uuid, &order);
         self.queue_for_starter(node, record.uuid, &ToStarter::Launch(Box::new(order)));
         // A task may have changed while its launch waited for a prolog.
-        if self.core.jobs().continues_after_gap(Target::subtask(job, subtask))
-            && let Some((_, order)) = self.core.jobs().task_order(job, subtask)
+        if self.core.tables().continues_after_gap(Target::subtask(job, subtask))
+            && let Some((_, order)) = self.core.tables().task_order(job, subtask)
         {
             self.queue_for_starter(node, record.uuid, &ToStarter::Task(order));
         }
@@ -167,7 +167,7 @@ impl Daemon {
         attempt: Attempt,
         prints_notice: bool,
     ) {
-        let Some(view) = self.core.jobs().get(job) else { return };
+        let Some(view) = self.core.tables().job(job) else { return };
         if !preemption::needs_checkpoints_fetched(&self.core, &view, subtask, attempt) {
             return;
         }

@@ -93,7 +93,7 @@ impl Daemon {
         let mut actions = std::mem::take(&mut self.actions);
         let now = clock::now();
         self.core.step(now, event, &mut actions);
-        self.statistics.on_step(self.core.queues().pass_counts(), now);
+        self.statistics.on_step(self.core.tables().pass_counts(), now);
         let done = actions.drain(..).try_for_each(|action| self.perform_action(action));
         self.actions = actions;
         self.accounting.forget_reported_end();

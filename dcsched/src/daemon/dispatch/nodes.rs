@@ -48,7 +48,7 @@ impl Daemon {
         match message {
             FromNode::Register(_) => {}
             FromNode::Running { job, starter, attempts } => {
-                let id = self.core.jobs().job_by_uuid(job);
+                let id = self.core.tables().job_by_uuid(job);
                 if let Some(id) = id {
                     self.links.on_starter_listed(id, node);
                 }
@@ -66,12 +66,12 @@ impl Daemon {
                 self.links.resend_stop_signals(&mut self.connections, &self.core, node);
             }
             FromNode::ListJobs { number } => {
-                let is_complete =
-                    self.core.nodes().is_node_ready(node) && self.core.nodes().unreported_nodes().is_empty();
-                let mut jobs = self.core.nodes().jobs_on_node(node);
+                let is_complete = self.core.tables().is_node_ready(node)
+                    && self.core.tables().unreported_nodes().is_empty();
+                let mut jobs = self.core.tables().jobs_on_node(node);
                 let mut bookings = Vec::new();
                 if number == dc_model::cluster::node_jobs::BOOKINGS_QUESTION {
-                    bookings = self.core.nodes().memory_bookings(node);
+                    bookings = self.core.tables().memory_bookings(node);
                 } else {
                     self.links.add_job_addresses(&self.core, node, &mut jobs);
                 }
@@ -159,7 +159,7 @@ impl Daemon {
         let info = NodeConnectionInfo { name: register.name.clone(), incarnation, keys_digest };
         self.connections.mark_registering(connection, info);
         let registration = registration::registration_for_core(&register);
-        if let Some(duplicate) = self.core.nodes().duplicate_node(&registration, clock::now()) {
+        if let Some(duplicate) = self.core.tables().duplicate_node(&registration, clock::now()) {
             let why = self.links.refuse_duplicate_node(
                 &self.connections,
                 &self.core,
@@ -202,9 +202,9 @@ impl Daemon {
         self.step_core(ClusterEvent::NodeRefusedJob { node, job, why })?;
         // A job that no node can run would wait for ever. A node that has drained itself tries it again when it returns.
         if is_lasting
-            && self.core.nodes().is_node_in_service(node)
-            && let Some(id) = self.core.jobs().job_by_uuid(job)
-            && self.core.placement().is_refused_by_nodes(id)
+            && self.core.tables().is_node_in_service(node)
+            && let Some(id) = self.core.tables().job_by_uuid(job)
+            && self.core.tables().is_refused_by_nodes(id)
         {
             self.step_core(ClusterEvent::Stop { job: id, reason: StopReason::Error })?;
         }
@@ -229,8 +229,8 @@ impl Daemon {
                 self.accounting.on_usage_sample(&self.core, &mut self.journal, node, starter, job, sample)?;
             }
             FromStarter::StoppedBySignal { only } => {
-                if let Some(id) = self.core.jobs().job_by_uuid(job)
-                    && matches!(self.core.jobs().get(id), Some(view) if view.status().is_none())
+                if let Some(id) = self.core.tables().job_by_uuid(job)
+                    && matches!(self.core.tables().job(id), Some(view) if view.status().is_none())
                 {
                     self.links.stop_signals.on_reported_stop(id, only);
                     let subtask = only.map(|(subtask, _)| subtask);
@@ -238,7 +238,7 @@ impl Daemon {
                 }
             }
             FromStarter::SignalDelivered { number } => {
-                if let Some(id) = self.core.jobs().job_by_uuid(job) {
+                if let Some(id) = self.core.tables().job_by_uuid(job) {
                     self.signal_delivery().on_delivered(id, node, number)?;
                 }
             }
@@ -249,7 +249,7 @@ impl Daemon {
                 for (part, order) in
                     silence::judge_report(&mut self.silences, &self.core, &self.job_cache, node, job, report)
                 {
-                    if let Some(view) = self.core.jobs().get(JobId(part.job)) {
+                    if let Some(view) = self.core.tables().job(JobId(part.job)) {
                         self.queue_for_starter(
                             NodeId(part.node),
                             view.uuid(),
@@ -259,7 +259,7 @@ impl Daemon {
                 }
             }
             _ => {
-                let id = self.core.jobs().job_by_uuid(job);
+                let id = self.core.tables().job_by_uuid(job);
                 let is_new = self.links.note_report(&self.core, node, job, starter, seq);
                 if is_new
                     && is_for_subscribers(&report)
@@ -293,14 +293,14 @@ impl Daemon {
         mut ranks: Vec<RankProgress>,
         polls_for_checkpoints: bool,
     ) -> Result<(), DaemonError> {
-        let Some(job) = self.core.jobs().job_by_uuid(uuid) else { return Ok(()) };
+        let Some(job) = self.core.tables().job_by_uuid(uuid) else { return Ok(()) };
         self.attempts.record_progress(&self.core, node, job, &mut ranks);
         if ranks.is_empty() {
             return Ok(());
         }
         // The core needs the checkpoint counts if a queue preempts, and learns from them that a kernel uses dc.
         let saves = polls_for_checkpoints || ranks.iter().any(|rank| rank.checkpoints > 0);
-        if saves || self.core.queues().is_preemption_enabled() {
+        if saves || self.core.tables().is_preemption_enabled() {
             self.step_core(ClusterEvent::Checkpoints {
                 job,
                 progress: ranks.clone(),

@@ -69,8 +69,8 @@ impl Daemon {
         let answer = match query {
             SchedulerQuery::QueueStatus => ToClient::QueueStatus {
                 request,
-                queues: self.core.rules().queue_rows(),
-                shares: self.core.rules().fair_share_rows(),
+                queues: self.core.tables().queue_rows(),
+                shares: self.core.tables().fair_share_rows(),
             },
             SchedulerQuery::Site => ToClient::Site {
                 request,
@@ -96,7 +96,7 @@ impl Daemon {
                 let own_node = self
                     .connections
                     .name_of_node_key(caller.connection)
-                    .and_then(|name| self.core.nodes().node_by_name(name));
+                    .and_then(|name| self.core.tables().node_by_name(name));
                 self.job_listing().job_details_page(caller, own_node, &selection)
             }
             SchedulerQuery::Cores { node } => {
@@ -116,15 +116,15 @@ impl Daemon {
                 let jobs = ids
                     .iter()
                     .take(SchedulerQuery::LABEL_JOBS_MAX)
-                    .map(|id| self.core.queues().priority_factors(JobId(*id)));
+                    .map(|id| self.core.tables().priority_factors(JobId(*id)));
                 ToClient::Priorities {
                     request,
-                    weights: self.core.queues().priority_weights(),
+                    weights: self.core.tables().priority_weights(),
                     jobs: jobs.collect(),
                 }
             }
             SchedulerQuery::TaskOfNumber(number) => {
-                ToClient::Task { request, task: self.core.jobs().task_of_number(number) }
+                ToClient::Task { request, task: self.core.tables().task_of_number(number) }
             }
             SchedulerQuery::Definitions => {
                 let definitions =
@@ -188,9 +188,9 @@ impl Daemon {
         caller.require(Permission::List, None)?;
         let job = match what.parse::<u64>() {
             Ok(id) => Some(JobId(id)),
-            Err(_) => JobUuid::parse(what).and_then(|uuid| self.core.jobs().job_by_uuid(uuid)),
+            Err(_) => JobUuid::parse(what).and_then(|uuid| self.core.tables().job_by_uuid(uuid)),
         };
-        let text = if let Some(view) = job.and_then(|id| self.core.jobs().get(id)) {
+        let text = if let Some(view) = job.and_then(|id| self.core.tables().job(id)) {
             let job = view.id;
             let audience = caller.audience(view.uid());
             let mut failure = self.job_cache.failure_reason(&self.core, job, audience);
@@ -200,7 +200,7 @@ impl Daemon {
             self.core.status().shown_to(audience).explain_job(job)
                 + &failure
                 + &self.providers.explain_node_demand(&self.core, job)
-        } else if let Some(node) = self.core.nodes().node_by_name(what) {
+        } else if let Some(node) = self.core.tables().node_by_name(what) {
             self.core.status().explain_node(node) + &self.providers.explain_provider(what).unwrap_or_default()
         } else if let Some(text) = self.providers.explain_provider(what) {
             text

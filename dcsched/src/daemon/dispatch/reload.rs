@@ -191,7 +191,7 @@ impl Daemon {
         }
         lines.extend(self.settings.site_policy.warnings.iter().cloned());
         lines.extend(queues::unknown_node_warning(&self.core, &self.settings.site_policy));
-        lines.extend(self.core.rules().policy_warnings());
+        lines.extend(self.core.tables().policy_warnings());
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.listeners.tls {
             tls.set_limits(self.settings.connection_limits);

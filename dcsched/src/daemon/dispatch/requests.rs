@@ -122,7 +122,7 @@ impl Daemon {
                 self.on_attach(caller, AttachRequest { job, after, is_passive: true })?
             }
             FromClient::AckRecords { job, seq } => {
-                if let Some(id) = self.core.jobs().job_by_uuid(job) {
+                if let Some(id) = self.core.tables().job_by_uuid(job) {
                     self.subscriptions.on_ack(connection, id, seq);
                 }
                 Reply::None
@@ -155,7 +155,7 @@ impl Daemon {
             }
             FromClient::TimeHorizon { job, left_ns } => {
                 // The time that is left may stop the job, so the client needs the permission to stop it.
-                if let Some(job) = self.core.jobs().job_by_uuid(job)
+                if let Some(job) = self.core.tables().job_by_uuid(job)
                     && stop::cancel_outcome(&self.core, caller, job, &[]) == CancelOutcome::Stopping
                 {
                     self.step_core(ClusterEvent::Horizon { job, left_ns })?;
@@ -261,21 +261,21 @@ impl Daemon {
         connection: ConnectionId,
         request: &FromClient,
     ) -> bool {
-        let expected = self.core.nodes().unreported_nodes();
+        let expected = self.core.tables().unreported_nodes();
         match request {
             FromClient::ListAllocationNodes { allocation, .. } if !expected.is_empty() => {
-                let holds = self.core.jobs().allocation_cpus(JobId(*allocation));
+                let holds = self.core.tables().allocation_cpus(JobId(*allocation));
                 matches!(holds, Some(holds) if holds.keys().any(|node| expected.contains(node)))
                     || self
                         .core
-                        .allocations()
+                        .tables()
                         .is_script_unreported(JobId(*allocation), self.connections.enclosing_task(connection))
             }
             FromClient::Submit { resource_request, .. } => {
-                self.core.admission().must_step_wait(resource_request)
+                self.core.tables().must_step_wait(resource_request)
             }
             FromClient::Query { query: SchedulerQuery::Variables { job, task }, .. } => {
-                self.core.allocations().is_script_unreported(JobId(*job), *task)
+                self.core.tables().is_script_unreported(JobId(*job), *task)
             }
             FromClient::Query { query: SchedulerQuery::Nodes(_) | SchedulerQuery::NodesFor(..), .. } => {
                 self.node_reconnect_deadline().is_some()
@@ -285,7 +285,7 @@ impl Daemon {
                 let node = self
                     .connections
                     .key_name(connection)
-                    .and_then(|name| self.core.nodes().node_by_name(name));
+                    .and_then(|name| self.core.tables().node_by_name(name));
                 matches!(node, Some(node) if expected.contains(&node))
             }
             FromClient::Failover { order, .. } if *order != FailoverRequest::ShareKeys => {
@@ -297,7 +297,7 @@ impl Daemon {
 
     /// Deadline for nodes to reconnect after a restart. Nodes dial at least every tenth of a lease.
     pub(in crate::daemon) fn node_reconnect_deadline(&self) -> Option<u64> {
-        let expected = self.core.nodes().unreported_nodes().len();
+        let expected = self.core.tables().unreported_nodes().len();
         // Several schedulers are dialled more often. Once half of the nodes are back, the rest may have died with the leader.
         let are_most_back = self.links.connected_count() >= expected;
         let pause_max = if self.config.scheduler.addresses.len() > 1 && are_most_back {
@@ -339,8 +339,8 @@ impl Daemon {
         job: JobUuid,
         event: impl FnOnce(JobId) -> ClusterEvent,
     ) -> Result<Reply, DaemonError> {
-        let Some(id) = self.core.jobs().job_by_uuid(job) else { return Ok(Reply::None) };
-        let owner = self.core.jobs().get(id).map(|view| view.uid());
+        let Some(id) = self.core.tables().job_by_uuid(job) else { return Ok(Reply::None) };
+        let owner = self.core.tables().job(id).map(|view| view.uid());
         if caller.may(Permission::Merge, owner) && self.subscriptions.finish_merge(caller.connection, id) {
             let event = event(id);
             info!(job = %id, ?event, "a merge has ended");

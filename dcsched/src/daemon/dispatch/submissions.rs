@@ -87,7 +87,7 @@ impl Daemon {
                 }
                 // Another connection may have brought the same job meanwhile.
                 (FilterSubject::Submission(client, sent), verdict)
-                    if verdict.is_ok() || self.core.jobs().job_by_key(sent.uid, sent.key).is_some() =>
+                    if verdict.is_ok() || self.core.tables().job_by_key(sent.uid, sent.key).is_some() =>
                 {
                     let outcome = self.validate_and_submit(client, sent);
                     self.answer(client, outcome)?;
@@ -148,7 +148,7 @@ impl Daemon {
             }
             // Other jobs may have taken the room for this one's subtasks meanwhile.
             if let Ok(job) = &checked
-                && self.core.jobs().job_by_uuid(job.submission.uuid).is_none()
+                && self.core.tables().job_by_uuid(job.submission.uuid).is_none()
             {
                 let limits = self.submission_limits(job.submission.uid, &job.submission.resource_request);
                 if let Err(why) =
@@ -175,13 +175,13 @@ impl Daemon {
         let request = self.submissions.add_pending(client, remarks);
         let uuid = submission.uuid;
         let uid = submission.uid;
-        let earlier_id = self.core.jobs().job_by_uuid(uuid);
+        let earlier_id = self.core.tables().job_by_uuid(uuid);
         if earlier_id.is_some() {
             self.links.broadcast_addresses_now(&mut self.connections, &self.core, &self.listeners);
         }
         self.step_core(ClusterEvent::Submit { request, job: Box::new(submission) })?;
         // A job that is resumed has its UUID under a new number.
-        if let Some(job) = self.core.jobs().job_by_uuid(uuid)
+        if let Some(job) = self.core.tables().job_by_uuid(uuid)
             && Some(job) != earlier_id
         {
             debug!(%job, %uuid, uid, subtasks = described.record.subtasks.len(), "submitted");
@@ -199,7 +199,7 @@ impl Daemon {
         wants: ResourceRequest,
         record: &[u8],
     ) -> Result<Result<JobId, String>, DaemonError> {
-        if let Some(job) = self.core.jobs().job_by_key(uid, key) {
+        if let Some(job) = self.core.tables().job_by_key(uid, key) {
             return Ok(Ok(job));
         }
         let mut uuid = JobUuid([0; 16]);
@@ -213,7 +213,7 @@ impl Daemon {
             Ok(checked) => self.submit_validated(None, checked)?,
             Err(why) => return Ok(Err(why)),
         }
-        Ok(self.core.jobs().job_by_key(uid, key).ok_or_else(|| self.submissions.take_own_refusal()))
+        Ok(self.core.tables().job_by_key(uid, key).ok_or_else(|| self.submissions.take_own_refusal()))
     }
 
     pub(in crate::daemon) fn submit_notifications(&mut self) -> Result<(), DaemonError> {
@@ -223,7 +223,7 @@ impl Daemon {
             }
             let Some(due) = self.journal.notifications_mut().take_due() else { break };
             let Some(mut job) = self.journal.aux_state().notifications.job_of(due) else { continue };
-            self.core.admission().adapt_own_job(job.uid, &mut job.wants);
+            self.core.tables().adapt_own_job(job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, due.key(), job.wants, &job.record)? {
                 due.on_refused(&mut self.journal, job.uid, &why)?;
             }
@@ -241,7 +241,7 @@ impl Daemon {
                 self.step_core(ClusterEvent::MergeEnded { job: id, status: dc_model::exit::DC_ERROR })?;
                 continue;
             };
-            self.core.admission().adapt_own_job(job.uid, &mut job.wants);
+            self.core.tables().adapt_own_job(job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, key, job.wants, &job.record)?
                 && self.node_merges.on_refused(id)
             {
@@ -252,7 +252,7 @@ impl Daemon {
     }
 
     pub(in crate::daemon) fn are_cron_runs_paused(&self) -> bool {
-        self.core.jobs().is_outage_length_estimated() || self.submit_filter.is_checking_cron_run()
+        self.core.tables().is_outage_length_estimated() || self.submit_filter.is_checking_cron_run()
     }
 
     pub(in crate::daemon) fn submit_due_cron_runs(&mut self) -> Result<(), DaemonError> {

@@ -116,7 +116,7 @@ impl GroupLookups {
         if self.names.is_empty() || now < self.refresh_due {
             return;
         }
-        let of_jobs = core.jobs().all().filter_map(|id| Some(core.jobs().get(id)?.uid()));
+        let of_jobs = core.tables().job_ids().filter_map(|id| Some(core.tables().job(id)?.uid()));
         let uids = of_jobs.chain(crontabs.entries().map(|(uid, ..)| uid)).collect();
         self.refresh(uids, now);
     }

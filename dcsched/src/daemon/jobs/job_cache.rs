@@ -98,8 +98,8 @@ impl JobCache {
 
     /// Fills the job cache from the scheduler core after the journal has been replayed.
     pub fn rebuild(&mut self, core: &Cluster) {
-        for id in core.jobs().all() {
-            let Some(view) = core.jobs().get(id) else { continue };
+        for id in core.tables().job_ids() {
+            let Some(view) = core.tables().job(id) else { continue };
             let Ok(record) = dc_spool::job::decode_resource_needs(&view.record()) else { continue };
             let size = JobSize::from_record(&record);
             self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
@@ -166,7 +166,7 @@ impl JobCache {
 
     /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
     pub fn failure_reason(&self, core: &Cluster, id: JobId, audience: Audience) -> String {
-        let Some(view) = core.jobs().get(id) else { return String::new() };
+        let Some(view) = core.tables().job(id) else { return String::new() };
         let Some(status) = view.status().filter(|status| *status != dc_model::exit::OK) else {
             return String::new();
         };
@@ -182,13 +182,13 @@ impl JobCache {
         let mut cached = self.decoded.borrow_mut();
         if let Some(decoded) = cached.get_mut(&job) {
             if decoded.record.options.is_dynamic()
-                && let Some(running) = core.jobs().get(job).and_then(|view| view.job())
+                && let Some(running) = core.tables().job(job).and_then(|view| view.job())
             {
                 running.durable().apply_splits_to(&mut Arc::make_mut(decoded).record);
             }
             return Some(Arc::clone(decoded));
         }
-        let view = core.jobs().get(job)?;
+        let view = core.tables().job(job)?;
         let mut record = dc_spool::job::decode(&view.record()).ok()?;
         if let Some(running) = view.job() {
             running.durable().apply_splits_to(&mut record);
@@ -268,7 +268,7 @@ impl JobCache {
             Record::Done { subtask, .. } => {
                 if let Some(completion) = self.completions.get_mut().get_mut(&id) {
                     completion.done += 1;
-                    if let Some(job) = core.jobs().get(id).and_then(|view| view.job())
+                    if let Some(job) = core.tables().job(id).and_then(|view| view.job())
                         && let Some(need) = job.spec().needs.get(subtask.index())
                     {
                         completion.cells_done += need.cells;

@@ -67,11 +67,11 @@ pub struct Caller {
 /// Finds the job that a request names. An error is the text of the refusal.
 fn find_job(core: &Cluster, which: JobRef) -> Result<JobView<'_>, String> {
     match which {
-        JobRef::Id(id) => core.jobs().get(JobId(id)).ok_or_else(|| {
+        JobRef::Id(id) => core.tables().job(JobId(id)).ok_or_else(|| {
             format!("no job has the number {id}: it never existed, or ended too long ago; try dcacct -j {id}")
         }),
         JobRef::Uuid(uuid) => {
-            let view = core.jobs().job_by_uuid(uuid).and_then(|id| core.jobs().get(id));
+            let view = core.tables().job_by_uuid(uuid).and_then(|id| core.tables().job(id));
             view.ok_or_else(|| {
                 format!("no job is called {uuid} here: it never existed, or ended too long ago")
             })

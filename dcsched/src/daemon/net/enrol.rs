@@ -40,7 +40,7 @@ pub fn authorize_enrolment(
     let mut job_and_node = None;
     if let Some(job) = enrolment.job.map(JobId) {
         let is_running_for_user =
-            matches!(core.jobs().get(job), Some(view) if view.status().is_none() && view.uid() == uid);
+            matches!(core.tables().job(job), Some(view) if view.status().is_none() && view.uid() == uid);
         let node = match (principal, node_of_job) {
             (Principal::Node, Some(node)) if is_running_for_user => node,
             (Principal::Local(_), _) if is_running_for_user => NodeId::NONE,
@@ -97,7 +97,7 @@ impl SchedulerListeners {
     /// Removes keys of jobs that have ended.
     pub fn remove_job_keys(&mut self, core: &Cluster) {
         let Some(tls) = &mut self.tls else { return };
-        let is_unfinished = |job| matches!(core.jobs().get(job), Some(view) if view.status().is_none());
+        let is_unfinished = |job| matches!(core.tables().job(job), Some(view) if view.status().is_none());
         let peers = tls.peers.peers();
         let of_ended_jobs =
             peers.iter().filter(|peer| matches!(peer.job(), Some(job) if !is_unfinished(JobId(job))));

@@ -96,7 +96,7 @@ impl NodeLinks {
         };
         for at in 0..jobs.len() {
             if jobs.iter().filter(|other| other.uid == jobs[at].uid).nth(1).is_some() {
-                let nodes = core.nodes().nodes_of_listed_job(&jobs[at], node);
+                let nodes = core.tables().nodes_of_listed_job(&jobs[at], node);
                 jobs[at].addresses =
                     nodes.iter().take(JOB_ADDRESSES_MAX.div_ceil(jobs.len())).map(address).collect();
             }

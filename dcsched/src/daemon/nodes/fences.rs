@@ -89,7 +89,7 @@ impl NodeLinks {
         job: JobUuid,
         part: MpiFence,
     ) {
-        if let Some(id) = core.jobs().job_by_uuid(job)
+        if let Some(id) = core.tables().job_by_uuid(job)
             && let Some(nodes) = self.starter_nodes.get(&id)
             && let Some((message, receivers)) =
                 self.fences.on_fence_contribution(clock::now(), job, nodes, node, part)

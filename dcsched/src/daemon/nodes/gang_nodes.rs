@@ -37,7 +37,7 @@ impl GangNodes {
         let places: BTreeMap<u32, u32> = nodes.iter().copied().zip(0..).collect();
         if job_env_value(record, "SLURM_DISTRIBUTION") == Some("arbitrary") {
             nodes.sort_by_cached_key(|node| {
-                core.nodes().get(NodeId(*node)).map(|view| hostlist::natural_sort_key(view.name()))
+                core.tables().node(NodeId(*node)).map(|view| hostlist::natural_sort_key(view.name()))
             });
         }
         Self {

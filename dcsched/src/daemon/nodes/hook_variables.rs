@@ -18,20 +18,16 @@ pub fn hook_variables(
 ) -> Vec<String> {
     let Occupancy { job, task, .. } = *occupancy;
     let Some(described) = job_cache.decoded_job(core, job) else { return Vec::new() };
-    let Some(view) = core.jobs().get(job) else { return Vec::new() };
+    let Some(view) = core.tables().job(job) else { return Vec::new() };
     let request = view.resource_request();
     let record = &described.record;
     let mut nodes: Vec<(NodeId, u32)> = if view.is_script() {
-        core.allocations()
-            .nodes_of_script(job, task, node)
-            .iter()
-            .map(|held| (held.node, held.cpus))
-            .collect()
+        core.tables().nodes_of_script(job, task, node).iter().map(|held| (held.node, held.cpus)).collect()
     } else {
-        core.allocations().nodes_in_use(job)
+        core.tables().nodes_in_use(job)
     };
     nodes.sort_by_cached_key(|(node, _)| {
-        core.nodes().get(*node).map(|view| hostlist::natural_sort_key(view.name()))
+        core.tables().node(*node).map(|view| hostlist::natural_sort_key(view.name()))
     });
     let list = hostlist::compress(nodes.iter().map(|(node, _)| node_name(core, *node)));
     let subtask = task.and_then(|index| record.options.array.as_ref()?.subtask(index));

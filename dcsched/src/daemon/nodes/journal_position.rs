@@ -13,7 +13,7 @@ pub(crate) const OLD_COPY_MESSAGE: &str = "the scheduler's state directory is an
 
 fn start_position(core: &Cluster, journal: &SchedulerJournal) -> SchedulerPosition {
     let start = journal.position_at_start();
-    SchedulerPosition { history: start.history ^ core.jobs().last_job_at_restore().0, ..start }
+    SchedulerPosition { history: start.history ^ core.tables().last_job_at_restore().0, ..start }
 }
 
 impl NodeLinks {

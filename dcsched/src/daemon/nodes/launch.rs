@@ -16,23 +16,23 @@ const GANG_RANK_BYTES_MAX: usize = 4096;
 
 fn script_memory_limit(core: &Cluster, view: &JobView<'_>, node: NodeId) -> ScriptMemoryLimit {
     let request = view.resource_request();
-    let script = match request.allocation.and_then(|id| core.jobs().get(id)) {
+    let script = match request.allocation.and_then(|id| core.tables().job(id)) {
         Some(script) if script.is_script() && script.job().is_some() => script,
         _ if view.is_script() => return ScriptMemoryLimit::Own,
         // Ranks with a request are placed within the maximum, and keep their memory if it is lowered.
         None if request.allocation.is_none() && request.scheduling.mem_bytes == 0 => {
-            let joint_bytes = core.allocations().queue_memory_max_per_node(view.id);
+            let joint_bytes = core.tables().queue_memory_max_per_node(view.id);
             return ScriptMemoryLimit::OfQueue { joint_bytes };
         }
         _ => return ScriptMemoryLimit::None,
     };
     let task = request.parent_task();
-    let bytes = core.allocations().script_memory_limit(script.id, task, node);
+    let bytes = core.tables().script_memory_limit(script.id, task, node);
     let own_bytes = match &request.step {
         Some(step) => step.mem_bytes,
         None => 0,
     };
-    let cpus = core.allocations().bound_cpus_of_script(script.id, task, node);
+    let cpus = core.tables().bound_cpus_of_script(script.id, task, node);
     let task_key = task.map(|index| ScriptMemory::task_key(index, &cpus));
     ScriptMemoryLimit::OfParent(ScriptMemory { script: script.uuid(), task_key, bytes }, own_bytes)
 }
@@ -71,7 +71,7 @@ pub fn open_message(
 
 /// Gives an array's task the time limit that an update or a gap has set.
 pub fn apply_task_time_limit(core: &Cluster, view: &JobView<'_>, launch: &mut AttemptLaunch) {
-    let own = core.jobs().own_task_limit_s(view.id, launch.subtask);
+    let own = core.tables().own_task_limit_s(view.id, launch.subtask);
     let seconds = own.or(view.resource_request().task_time_s).or(launch.resources.time_limit_s);
     launch.resources.time_limit_s = seconds.filter(|seconds| *seconds > 0);
 }
@@ -80,8 +80,8 @@ pub fn apply_task_time_limit(core: &Cluster, view: &JobView<'_>, launch: &mut At
 pub fn limit_to_memory_max(core: &Cluster, job: JobId, node: NodeId, launch: &mut AttemptLaunch) {
     let gpus = gpu_indices(&launch.resources.devices).len() as u64;
     if launch.resources.mem_bytes == 0
-        && let Some(bytes) = core.allocations().queue_memory_max(job, node, launch.cores.max(1), gpus)
-        && !matches!(core.jobs().get(job), Some(view) if view.resource_request().allocation.is_some())
+        && let Some(bytes) = core.tables().queue_memory_max(job, node, launch.cores.max(1), gpus)
+        && !matches!(core.tables().job(job), Some(view) if view.resource_request().allocation.is_some())
     {
         launch.resources.mem_bytes = bytes;
     }
@@ -103,12 +103,12 @@ pub fn fits_into_frame(job: JobId, gang: &GangLaunch) -> bool {
 pub fn job_that_awaits<'a>(core: &'a Cluster, decision: &ClusterRecord) -> Option<JobView<'a>> {
     match decision {
         // After a crash that lost this record, the new run would be stopped too.
-        ClusterRecord::Requeued { job } => core.jobs().get(*job),
+        ClusterRecord::Requeued { job } => core.tables().job(*job),
         // Without these the stop would count as a failure of an MPI job.
-        ClusterRecord::Changed { job, change } if change.requeue => core.jobs().get(*job),
+        ClusterRecord::Changed { job, change } if change.requeue => core.tables().job(*job),
         ClusterRecord::Preempted { job, .. }
         | ClusterRecord::MoveNoted { job, note: MoveNote::GapTaken { .. } | MoveNote::Stopped { .. } } => {
-            core.jobs().get(*job)
+            core.tables().job(*job)
         }
         _ => None,
     }

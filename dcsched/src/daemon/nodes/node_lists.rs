@@ -34,7 +34,7 @@ impl SentNodeLists {
 }
 
 pub(super) fn node_name_bytes(core: &Cluster, nodes: &[u32]) -> Vec<Vec<u8>> {
-    let name = |node: &u32| match core.nodes().get(NodeId(*node)) {
+    let name = |node: &u32| match core.tables().node(NodeId(*node)) {
         Some(view) => view.name().as_bytes().to_vec(),
         None => Vec::new(),
     };
@@ -46,8 +46,8 @@ impl NodeLinks {
     /// most ranks it may run.
     pub fn starter_placement(&mut self, core: &Cluster, node: NodeId, id: JobId) -> Option<StarterPlacement> {
         self.sent_node_lists.reset_starter(id, node);
-        let view = core.jobs().get(id)?;
-        let node_view = core.nodes().get(node)?;
+        let view = core.tables().job(id)?;
+        let node_view = core.tables().node(node)?;
         let job = view.job()?;
         let spec = job.spec();
         let host = node_view.name().as_bytes().to_vec();
@@ -76,7 +76,7 @@ impl NodeLinks {
 
     /// Sends a starter the names of the nodes that joined its job since its last launch. Call before a launch.
     pub fn send_job_nodes(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId, id: JobId) {
-        let Some(view) = core.jobs().get(id) else { return };
+        let Some(view) = core.tables().job(id) else { return };
         let Some(job) = view.job().filter(|job| !job.spec().is_gang()) else { return };
         let nodes = &job.durable().nodes;
         let sent = self.sent_node_lists.known_node_counts.entry((id, node)).or_insert(0);

@@ -38,8 +38,8 @@ pub fn rerun_notice(
 
 /// The notice for a script that is about to be stopped, if its user cannot know the cause.
 pub fn stop_notice(core: &Cluster, job: JobUuid, subtask: SubtaskId, attempt: Attempt) -> Option<ToStarter> {
-    let id = core.jobs().job_by_uuid(job)?;
-    let view = core.jobs().get(id)?;
+    let id = core.tables().job_by_uuid(job)?;
+    let view = core.tables().job(id)?;
     let restarted = view.step_history().restarted_attempts(subtask);
     let text = match (view.phase(), view.node_of_lost_step(subtask, attempt)) {
         (JobPhase::Stopping(StopReason::TimeLimit), _) if view.is_script() => {

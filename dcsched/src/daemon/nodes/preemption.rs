@@ -21,10 +21,10 @@ pub fn preemption_notice(
     subtask: Option<SubtaskId>,
     by: JobId,
 ) -> Option<VictimNotice> {
-    let view = core.jobs().get(id)?;
+    let view = core.tables().job(id)?;
     let consequence = if view.is_script() && view.resource_request().no_requeue {
         "it does not run again (--no-requeue)"
-    } else if core.jobs().protects_files(id) {
+    } else if core.tables().protects_files(id) {
         "it starts again only if it has written no files (--restarts)"
     } else {
         "it starts again when cores are free"
@@ -38,7 +38,7 @@ pub fn move_notice(
     subtask: Option<SubtaskId>,
     cause: MoveCause,
 ) -> Option<VictimNotice> {
-    let view = core.jobs().get(id)?;
+    let view = core.tables().job(id)?;
     let what = match cause {
         MoveCause::Drain if view.is_script() => {
             "has saved and leaves a drained node; it continues ahead of the queue, from the script's first line"
@@ -88,7 +88,7 @@ pub fn needs_checkpoints_fetched(
         return false;
     }
     // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
-    let is_restored = view.id <= core.jobs().last_job_at_restore();
+    let is_restored = view.id <= core.tables().last_job_at_restore();
     let rebalances = matches!(view.job(), Some(job) if job.spec().options.rebalances());
     let has_restarted = !view.step_history().restarted_attempts(subtask).is_empty();
     is_restored || rebalances || has_restarted || view.preemptions().count > 0 || view.move_count() > 0

@@ -75,7 +75,7 @@ impl NodeLinks {
         duplicate: DuplicateNode,
     ) -> String {
         let name = &registration.name;
-        let Some(node) = core.nodes().node_by_name(name) else { return String::new() };
+        let Some(node) = core.tables().node_by_name(name) else { return String::new() };
         let first = match self.node_connections.get(&node).and_then(|first| connections.get(*first)) {
             Some(peer) => &peer.from,
             None => "a dcd that is not connected",
@@ -106,7 +106,7 @@ impl NodeLinks {
     }
 
     pub fn existing_node_connection(&self, core: &Cluster, name: &str) -> Option<ConnectionId> {
-        if let Some(node) = core.nodes().node_by_name(name)
+        if let Some(node) = core.tables().node_by_name(name)
             && let Some(connection) = self.node_connections.get(&node)
         {
             return Some(*connection);

@@ -62,7 +62,7 @@ impl MissingHardware {
 }
 
 fn drain_reason_of(core: &Cluster, node: NodeId) -> Option<&str> {
-    core.nodes().get(node)?.drain_reason()
+    core.tables().node(node)?.drain_reason()
 }
 
 /// The event that drains a node which has found itself unhealthy, unless its present reason is to stay.

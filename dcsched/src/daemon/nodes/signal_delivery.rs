@@ -35,7 +35,7 @@ impl<'a> SignalDelivery<'a> {
 
     /// Sends a signal to a job, or to one of its subtasks. Returns the number of nodes.
     pub fn send(&mut self, job: JobId, signal: UserSignal) -> Result<usize, DaemonError> {
-        let Some(view) = self.core.jobs().get(job).filter(|view| view.status().is_none()) else {
+        let Some(view) = self.core.tables().job(job).filter(|view| view.status().is_none()) else {
             return Ok(0);
         };
         self.note_stop_or_continue(&view, signal);
@@ -82,7 +82,7 @@ impl<'a> SignalDelivery<'a> {
             }
         }
         for (job, signal) in repeated {
-            if let Some(view) = self.core.jobs().get(job) {
+            if let Some(view) = self.core.tables().job(job) {
                 self.send_to_starter(&view, node, signal);
             }
         }
@@ -102,10 +102,10 @@ impl<'a> SignalDelivery<'a> {
 
     /// Sends SIGCONT to a job or task, and to its steps, where a user's SIGSTOP holds.
     fn continue_if_stopped(&mut self, job: JobId, only: Option<SubtaskId>) -> Result<(), DaemonError> {
-        let array = self.core.jobs().get(job).and_then(|view| view.job()?.spec().options.array.as_ref());
+        let array = self.core.tables().job(job).and_then(|view| view.job()?.spec().options.array.as_ref());
         let task = only.and_then(|subtask| array?.index(subtask));
         let mut receivers = vec![(job, only)];
-        receivers.extend(self.core.allocations().steps_of(job, task).into_iter().map(|step| (step, None)));
+        receivers.extend(self.core.tables().steps_of(job, task).into_iter().map(|step| (step, None)));
         for (receiver, only) in receivers {
             if self.links.stop_signals.has_stopped_part(receiver) {
                 let signal = nix::libc::SIGCONT as u8;
@@ -127,7 +127,7 @@ impl<'a> SignalDelivery<'a> {
         }
         all.sort_by_key(|(_, signal)| signal.number);
         for (job, NumberedSignal { signal, .. }) in all {
-            if let Some(view) = self.core.jobs().get(job) {
+            if let Some(view) = self.core.tables().job(job) {
                 self.note_stop_or_continue(&view, signal);
             }
         }
@@ -151,7 +151,7 @@ impl<'a> SignalDelivery<'a> {
         let mut nodes = self.links.starter_nodes.get(&view.id).cloned().unwrap_or_default();
         // A restarted scheduler knows only from its journal where the job may still run.
         if let Some(job) = view.job() {
-            let unreported = self.core.nodes().unreported_nodes();
+            let unreported = self.core.tables().unreported_nodes();
             for &node in &job.durable().nodes {
                 if unreported.contains(&NodeId(node)) {
                     nodes.insert(NodeId(node));

@@ -13,9 +13,7 @@ use std::collections::BTreeMap;
 pub(crate) fn look_interval_of(core: &Cluster, view: &JobView<'_>) -> u32 {
     let Some(job) = view.job() else { return 0 };
     let options = &job.spec().options;
-    if view.resource_request().is_interactive()
-        || options.items.is_some()
-        || core.allocations().is_gather(view.id)
+    if view.resource_request().is_interactive() || options.items.is_some() || core.tables().is_gather(view.id)
     {
         return 0;
     }
@@ -35,7 +33,7 @@ pub(crate) fn describe_silence(judge: &SilenceJudge, view: &JobView<'_>) -> Stri
 }
 
 fn script_of<'a>(core: &'a Cluster, view: &JobView<'_>) -> Option<JobView<'a>> {
-    core.jobs().get(view.resource_request().allocation?)
+    core.tables().job(view.resource_request().allocation?)
 }
 
 /// Whether a step of srun is judged only with its script. mpirun's daemons are such steps, and their ranks may be
@@ -55,8 +53,7 @@ fn steps_by_task(core: &Cluster, script: &JobView<'_>) -> StepsByTask {
     if !script.is_script() {
         return steps;
     }
-    for step in core.allocations().steps_of(script.id, None).into_iter().filter_map(|id| core.jobs().get(id))
-    {
+    for step in core.tables().steps_of(script.id, None).into_iter().filter_map(|id| core.tables().job(id)) {
         if let Some(job) = step.job() {
             steps
                 .entry(step.resource_request().parent_task())
@@ -98,8 +95,10 @@ pub fn judge_report(
     uuid: JobUuid,
     report: FromStarter,
 ) -> Vec<PartOrder> {
-    let Some(job) = core.jobs().job_by_uuid(uuid) else { return Vec::new() };
-    let Some(view) = core.jobs().get(job).filter(|view| view.ended_at().is_none()) else { return Vec::new() };
+    let Some(job) = core.tables().job_by_uuid(uuid) else { return Vec::new() };
+    let Some(view) = core.tables().job(job).filter(|view| view.ended_at().is_none()) else {
+        return Vec::new();
+    };
     let now_ms = clock::now() / 1_000_000;
     match report {
         FromStarter::Silences(reports) => {

@@ -137,11 +137,11 @@ fn slurm_script_variables(
 ) -> SlurmVariables {
     let id = view.id;
     let request = view.resource_request();
-    let nodes = core.allocations().nodes_of_script(id, task, node);
+    let nodes = core.tables().nodes_of_script(id, task, node);
 
     let list = hostlist::compress(nodes.iter().map(|held| node_name(core, held.node)));
     let shape = request.shape.as_deref();
-    let resized = shape.filter(|_| core.jobs().is_resized(id));
+    let resized = shape.filter(|_| core.tables().is_resized(id));
     let cpus_per_task: u32 = match resized {
         Some(shape) => shape.cpus_per_task,
         None => job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|text| text.parse().ok()).unwrap_or(1),
@@ -154,7 +154,7 @@ fn slurm_script_variables(
         variables.push((name, list.clone()));
     }
     if let Some(shape) = shape {
-        variables.extend(shape_variables(shape, &nodes, core.allocations().queue_memory_default(id)));
+        variables.extend(shape_variables(shape, &nodes, core.tables().queue_memory_default(id)));
     }
     // As in Slurm, a script without a number of tasks is told how many its CPUs have room for.
     let tasks = nodes.iter().map(|held| match shape {
@@ -205,7 +205,7 @@ pub fn add_script_variables(
         return;
     }
     let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
-    launch.resources.mem_bytes = core.allocations().script_memory_limit(view.id, task, node);
+    launch.resources.mem_bytes = core.tables().script_memory_limit(view.id, task, node);
     // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
     if job_env_value(record, "SLURM_PROCID").is_none() {
         return;
@@ -242,7 +242,7 @@ pub fn add_step_variables(
     record: &JobRecord,
     gang: &mut GangLaunch,
 ) {
-    let Some(view) = core.jobs().get(id) else { return };
+    let Some(view) = core.tables().job(id) else { return };
     let Some(step) = &view.resource_request().step else { return };
     let layout = view.resource_request().step_layout.as_deref();
     let mut devices: Vec<GresDevice> = Vec::new();
@@ -261,7 +261,7 @@ pub fn add_step_variables(
         ("SLURM_STEP_NODELIST", nodes.hostlist.clone()),
         ("SLURM_NODEID", nodes.slurm_ids.get(&node.0).unwrap_or(&0).to_string()),
         ("SLURM_GTIDS", ranks.join(",")),
-        ("SLURM_CPUS_ON_NODE", core.allocations().step_cpus_on(id, node).to_string()),
+        ("SLURM_CPUS_ON_NODE", core.tables().step_cpus_on(id, node).to_string()),
     ]);
     if matches!(layout, Some(layout) if layout.may_shift_tasks) {
         let counts = nodes.task_counts.clone();
@@ -317,15 +317,15 @@ pub fn running_script_variables(
     task: Option<u32>,
 ) -> Option<String> {
     let RunId { job: id, mut task } =
-        core.jobs().task_of_number(typed_number).unwrap_or(RunId::new(JobId(typed_number), task));
-    let view = core.jobs().get(id).filter(|view| view.uid() == uid)?;
+        core.tables().task_of_number(typed_number).unwrap_or(RunId::new(JobId(typed_number), task));
+    let view = core.tables().job(id).filter(|view| view.uid() == uid)?;
     let array = job_cache.array(id);
     if task.is_none()
         && let Some(array) = array
     {
         task = array.index(SubtaskId(array.count() - 1));
     }
-    let node = NodeId(core.jobs().placement_of(id, task)?.node);
+    let node = NodeId(core.tables().placement_of(id, task)?.node);
     let described = job_cache.decoded_job(core, id)?;
     let record = &described.record;
     let number = view.number_of(array, task);
@@ -334,7 +334,7 @@ pub fn running_script_variables(
         placed.extend(["DC_ARRAY_JOB_ID", "SLURM_ARRAY_JOB_ID"].map(|name| (name, id.to_string())));
         placed.extend(["DC_ARRAY_TASK_ID", "SLURM_ARRAY_TASK_ID"].map(|name| (name, index.to_string())));
     }
-    if let Some(first) = core.allocations().nodes_of_script(id, task, node).first()
+    if let Some(first) = core.tables().nodes_of_script(id, task, node).first()
         && first.gpu_count() > 0
     {
         placed.push(("SLURM_GPUS_ON_NODE", first.gpu_count().to_string()));

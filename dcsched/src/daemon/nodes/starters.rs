@@ -87,7 +87,7 @@ impl NodeLinks {
     ) {
         self.flush_starter_outbox(connections, node, job);
         self.remove_starter_node(core, node, job);
-        let is_removed_later = !remove && core.nodes().will_remove_directories(job);
+        let is_removed_later = !remove && core.tables().will_remove_directories(job);
         self.send_to_node(connections, node, &ToNode::Close { job, remove, is_removed_later });
     }
 
@@ -106,7 +106,7 @@ impl NodeLinks {
     }
 
     fn remove_starter_node(&mut self, core: &Cluster, node: NodeId, job: JobUuid) {
-        if let Some(id) = core.jobs().job_by_uuid(job)
+        if let Some(id) = core.tables().job_by_uuid(job)
             && let Some(nodes) = self.starter_nodes.get_mut(&id)
         {
             nodes.remove(&node);
@@ -139,8 +139,8 @@ impl NodeLinks {
     ) -> bool {
         let newest = self.last_forwarded_reports.get(&(job, node, starter)).copied().unwrap_or(0);
         if seq > newest
-            && let Some(id) = core.jobs().job_by_uuid(job)
-            && matches!(core.jobs().get(id), Some(view) if view.status().is_none())
+            && let Some(id) = core.tables().job_by_uuid(job)
+            && matches!(core.tables().job(id), Some(view) if view.status().is_none())
         {
             self.last_forwarded_reports.insert((job, node, starter), seq);
         }
@@ -180,7 +180,7 @@ impl NodeLinks {
         job: JobId,
         message: &ToStarter,
     ) -> usize {
-        let Some(view) = core.jobs().get(job) else { return 0 };
+        let Some(view) = core.tables().job(job) else { return 0 };
         let nodes = self.starter_nodes.get(&job).cloned().unwrap_or_default();
         for node in &nodes {
             self.queue_for_starter(connections, *node, view.uuid(), message);
@@ -196,9 +196,9 @@ impl NodeLinks {
         job: JobId,
         only_on: Option<NodeId>,
     ) {
-        let Some(view) = core.jobs().get(job) else { return };
+        let Some(view) = core.tables().job(job) else { return };
         let of_array = view.resource_request().task_time_s.map(|seconds| ToStarter::TimeLimit { seconds });
-        if core.jobs().task_orders(job).is_empty() {
+        if core.tables().task_orders(job).is_empty() {
             match (of_array, only_on) {
                 (Some(message), Some(node)) => {
                     self.queue_for_starter(connections, node, view.uuid(), &message)
@@ -211,7 +211,7 @@ impl NodeLinks {
         // The array's limit would kill a task that has a longer one of its own, so each task gets its own order.
         let Some(machine) = view.job() else { return };
         for running in machine.all_running() {
-            let Some((node, order)) = core.jobs().task_order(job, running.subtask) else { continue };
+            let Some((node, order)) = core.tables().task_order(job, running.subtask) else { continue };
             if matches!(only_on, Some(other) if other != node) {
                 continue;
             }
@@ -255,7 +255,7 @@ impl NodeLinks {
         now_ns: u64,
     ) {
         if self.output_clocks.on_answer(job, node, now_ns)
-            && let Some(id) = core.jobs().job_by_uuid(job)
+            && let Some(id) = core.tables().job_by_uuid(job)
             && let Some(nodes) = self.starter_nodes.get(&id)
         {
             for node in nodes {
@@ -318,12 +318,12 @@ impl NodeLinks {
         if signalled.is_empty() {
             return;
         }
-        let script = core.jobs().job_by_uuid(uuid).and_then(|id| core.jobs().get(id));
+        let script = core.tables().job_by_uuid(uuid).and_then(|id| core.tables().job(id));
         let Some(script) = script.filter(|view| view.is_script()) else { return };
         let array = script.job().and_then(|job| job.spec().options.array.as_ref());
         let task = array.and_then(|array| array.index(subtask));
         for id in signalled {
-            let Some(view) = core.jobs().get(id) else { continue };
+            let Some(view) = core.tables().job(id) else { continue };
             let request = view.resource_request();
             let is_step = request.allocation == Some(script.id) && request.parent_task() == task;
             if (is_step || id == script.id && task.is_none()) && self.stop_signals.is_job_stopped(id) {
@@ -340,7 +340,7 @@ impl NodeLinks {
     /// Sends a node that has registered the last SIGSTOP or SIGCONT of each job and subtask, which it may have missed.
     pub fn resend_stop_signals(&mut self, connections: &mut Connections, core: &Cluster, node: NodeId) {
         for job in self.stop_signals.signalled_jobs() {
-            let Some(view) = core.jobs().get(job) else { continue };
+            let Some(view) = core.tables().job(job) else { continue };
             if !self.has_starter(job, node) {
                 continue;
             }

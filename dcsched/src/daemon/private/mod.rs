@@ -190,7 +190,7 @@ impl PrivateScheduler {
     /// The node of this index, if it has registered.
     fn registered_node(&self, index: usize) -> Option<NodeView<'_>> {
         let core = &self.daemon.core;
-        core.nodes().get(core.nodes().node_by_name(&self.nodes.get(index)?.identity.name)?)
+        core.tables().node(core.tables().node_by_name(&self.nodes.get(index)?.identity.name)?)
     }
 
     /// The nodes that can be given work and are not known to be up. Registration is not enough: a job with a range of
@@ -198,7 +198,7 @@ impl PrivateScheduler {
     fn newly_registered_nodes(&self) -> Vec<usize> {
         let is_new = |index: &usize| {
             self.nodes[*index].state == ExpectedNodeState::Starting
-                && matches!(self.registered_node(*index), Some(view) if self.daemon.core.nodes().is_node_ready(view.id))
+                && matches!(self.registered_node(*index), Some(view) if self.daemon.core.tables().is_node_ready(view.id))
         };
         (0..self.nodes.len()).filter(is_new).collect()
     }
@@ -210,7 +210,8 @@ impl PrivateScheduler {
     /// Stops the private scheduler and its nodes, and removes its directory. Returns the helper threads' events that
     /// arrived meanwhile.
     fn shut_down(self, agent_pool: &mut LaunchAgentPool) -> Vec<PrivateSchedulerEvent> {
-        if self.daemon.core.nodes().all().any(|node| node.state == dc_model::cluster::NodeState::Lost) {
+        if self.daemon.core.tables().all_nodes().any(|node| node.state == dc_model::cluster::NodeState::Lost)
+        {
             agent_pool.exit_timeout = Duration::from_millis(500);
         }
         agent_pool.agents.iter().for_each(|agent| agent.tunnel.close());

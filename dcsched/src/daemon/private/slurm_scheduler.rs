@@ -196,11 +196,11 @@ impl PrivateScheduler {
             }
             let core = &self.daemon.core;
             if !users.served.is_empty()
-                || core.jobs().unfinished_job_count() > 0
-                || core.jobs().last_job_id() != last_job
+                || core.tables().unfinished_job_count() > 0
+                || core.tables().last_job_id() != last_job
             {
                 used = self.last_iteration;
-                last_job = core.jobs().last_job_id();
+                last_job = core.tables().last_job_id();
             }
             // Commands that were signalled need the scheduler to stop their jobs.
             let has_ended = self.ending_since.is_some() && users.served.is_empty()
@@ -324,7 +324,8 @@ impl PrivateScheduler {
     /// Whether a node has received SIGTERM, and so stopped its ranks. If so, asks Slurm for the cause in the
     /// background.
     fn detect_sigterm(&mut self, events: &PrivateEventMailbox) -> bool {
-        if self.daemon.core.nodes().all().all(|node| node.drain_reason() != Some(SIGTERM_DRAIN_REASON)) {
+        if self.daemon.core.tables().all_nodes().all(|node| node.drain_reason() != Some(SIGTERM_DRAIN_REASON))
+        {
             return false;
         }
         self.ending_since.get_or_insert(self.last_iteration);
@@ -341,9 +342,12 @@ impl PrivateScheduler {
     fn stop_jobs(&mut self) {
         let core = &self.daemon.core;
         let runs = |job: &JobId| {
-            matches!(core.jobs().get(*job).map(|view| view.phase()), Some(JobPhase::New | JobPhase::Running))
+            matches!(
+                core.tables().job(*job).map(|view| view.phase()),
+                Some(JobPhase::New | JobPhase::Running)
+            )
         };
-        for job in core.jobs().all().filter(runs).collect::<Vec<_>>() {
+        for job in core.tables().job_ids().filter(runs).collect::<Vec<_>>() {
             // A journal that has failed ends the next turn.
             let _ = self
                 .daemon

@@ -162,18 +162,18 @@ impl NodeProviders {
             return None;
         }
         let mut usages = BTreeMap::<u64, LoanUsage>::new();
-        for node in core.nodes().all() {
+        for node in core.tables().all_nodes() {
             let Some((_, id, _)) = self.lookup_node(node.name()) else { continue };
             let usage = usages.entry(id).or_default();
             usage.connected += u32::from(node.is_connected());
-            usage.busy += u32::from(core.nodes().is_node_busy(node.id));
+            usage.busy += u32::from(core.tables().is_node_busy(node.id));
             usage.done += node.subtasks_done();
         }
         for source in &mut self.sources {
             source.core.on_loan_usage(now, |id| usages.get(&id).copied().unwrap_or_default());
         }
         let mut ends = BTreeMap::new();
-        for node in core.nodes().all() {
+        for node in core.tables().all_nodes() {
             if let Some((.., Some(loan))) = self.lookup_node(node.name())
                 && let Some(end) = loan.ends_at
             {
@@ -190,7 +190,7 @@ impl NodeProviders {
 
     /// Lets each provider decide whether to request or give back nodes, and starts at most one Slurm command.
     pub fn decide(&mut self, core: &Cluster, config: &SiteConfig, listeners: &SchedulerListeners, now: Tick) {
-        let mut demands = core.placement().node_demands(now);
+        let mut demands = core.tables().node_demands(now);
         for index in 0..self.sources.len() {
             let source = &mut self.sources[index];
             if !std::mem::replace(&mut source.has_done_dry_run, true) {
@@ -233,7 +233,7 @@ impl NodeProviders {
 
     /// The nodes whose Slurm jobs are over.
     pub fn retired_nodes(&self, core: &Cluster) -> Vec<(NodeId, NodeState)> {
-        let retired = core.nodes().all().filter(|node| self.is_node_retired(node.name()));
+        let retired = core.tables().all_nodes().filter(|node| self.is_node_retired(node.name()));
         retired.map(|node| (node.id, node.state)).collect()
     }
 

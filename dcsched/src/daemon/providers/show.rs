@@ -68,7 +68,7 @@ impl NodeProviders {
             for (id, loan) in source.core.loans().iter().filter(|(_, loan)| !loan.is_returned) {
                 let names =
                     (0..loan.listed.nodes.min(nodes_max)).map(|index| slurm::node_name(name, *id, index));
-                let absent = names.filter(|name| core.nodes().node_by_name(name).is_none());
+                let absent = names.filter(|name| core.tables().node_by_name(name).is_none());
                 rows.extend(
                     absent.map(|name| row(name, NodeState::Requested, &describe_slurm_job(*id, loan))),
                 );
@@ -84,7 +84,7 @@ impl NodeProviders {
 
     /// Explains what each provider does for a job that lacks cores.
     pub fn explain_node_demand(&self, core: &Cluster, job: JobId) -> String {
-        let Some(demand) = core.placement().node_demand_of(clock::now(), job) else { return String::new() };
+        let Some(demand) = core.tables().node_demand_of(clock::now(), job) else { return String::new() };
         let lines = self.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {
             Ok(_) => self.describe_provider(source),
             Err(why) => format!("provider {} is not asked: {why}\n", source.config.name),

@@ -67,14 +67,14 @@ fn sum_resources(nodes: &[ScriptNode], billed: Option<BilledResources>) -> Optio
 /// What a running job of dcrun holds on its nodes. An exclusive one holds all their cores and devices.
 fn resources_of_ranks(core: &Cluster, view: &JobView<'_>, nodes: &[(NodeId, u32)]) -> Option<ResourceTotals> {
     let job = view.job()?;
-    let billed = core.allocations().meter(view.id).held();
+    let billed = core.tables().job_meter(view.id).held();
     if billed.cores == 0 {
         return None;
     }
     let mut devices = BTreeSet::new();
     if view.resource_request().nodes.exclusive {
         for (node, _) in nodes {
-            for device in &core.nodes().get(*node)?.size()?.devices {
+            for device in &core.tables().node(*node)?.size()?.devices {
                 devices.insert((*node, device.clone()));
             }
         }
@@ -116,13 +116,13 @@ pub(crate) fn cause_of_state(view: &JobView<'_>) -> &'static str {
 
 /// The nodes of a job, each with its cores. A script's node that has not registered since a restart has 0.
 fn nodes_of_job(core: &Cluster, view: &JobView<'_>) -> Vec<(NodeId, u32)> {
-    let mut nodes: BTreeMap<NodeId, u32> = core.allocations().nodes_in_use(view.id).into_iter().collect();
+    let mut nodes: BTreeMap<NodeId, u32> = core.tables().nodes_in_use(view.id).into_iter().collect();
     if view.is_script()
         && let Some(script) = view.job().and_then(|job| job.durable().subtasks.first())
         && script.phase == SubtaskPhase::Computing
     {
-        for node in core.allocations().nodes_of_task_with_lost(view.id, None, NodeId(script.node)) {
-            if matches!(core.nodes().get(node), Some(known) if known.is_up()) {
+        for node in core.tables().nodes_of_task_with_lost(view.id, None, NodeId(script.node)) {
+            if matches!(core.tables().node(node), Some(known) if known.is_up()) {
                 nodes.entry(node).or_insert(0);
             }
         }
@@ -147,7 +147,7 @@ impl JobListing<'_> {
             let outer = view.resource_request().allocation;
             (selection.include_ended
                 || view.status().is_none()
-                || self.core.nodes().completing_nodes(view.id).next().is_some())
+                || self.core.tables().completing_nodes(view.id).next().is_some())
                 && (selection.include_steps || outer.is_none())
                 && (ids.is_empty()
                     || ids.contains(&view.id)
@@ -163,18 +163,18 @@ impl JobListing<'_> {
         let mut jobs = Vec::new();
         let mut next = 0;
         let mut bytes = 0;
-        for view in candidates.filter_map(|id| self.core.jobs().get(id)).filter(is_selected) {
+        for view in candidates.filter_map(|id| self.core.tables().job(id)).filter(is_selected) {
             if bytes > JOB_DETAILS_PAGE_BYTES {
                 next = view.id.0;
                 break;
             }
             let audience = match own_node {
                 // A hook reads the details of its node's jobs.
-                Some(node) if self.core.nodes().occupies_node(view.id, node) => Audience::Owner,
+                Some(node) if self.core.tables().occupies_node(view.id, node) => Audience::Owner,
                 _ => caller.audience(view.uid()),
             };
             let mut job = self.job_detail(&view, selection.include_files && audience == Audience::Owner, now);
-            job.priority = self.core.queues().job_priority(view.id);
+            job.priority = self.core.tables().job_priority(view.id);
             self.show_epilogs(&view, &mut job.runs);
             let mut job = job.shown_to(audience);
             for run in &mut job.runs {
@@ -196,7 +196,7 @@ impl JobListing<'_> {
     }
 
     fn job_request(&self, caller: Caller, id: JobId, now: Tick) -> Option<JobRequest> {
-        let view = self.core.jobs().get(id)?;
+        let view = self.core.tables().job(id)?;
         let detail = self.job_detail(&view, false, now);
         let mut request = JobRequest::from_detail(&detail);
         if detail.is_array && view.status().is_some() {
@@ -280,7 +280,7 @@ impl JobListing<'_> {
     /// Shows an ended job or task as stopping, on the nodes where its epilog has not ended.
     fn show_epilogs(&self, view: &JobView<'_>, runs: &mut Vec<JobRunDetail>) {
         let mut completing: BTreeMap<Option<u32>, Vec<String>> = BTreeMap::new();
-        for (task, node) in self.core.nodes().completing_nodes(view.id) {
+        for (task, node) in self.core.tables().completing_nodes(view.id) {
             completing.entry(task).or_default().push(node_name(self.core, node));
         }
         for (task, nodes) in completing {
@@ -317,8 +317,8 @@ impl JobListing<'_> {
     fn tasks_with_stopped_steps(&self, script: JobId) -> BTreeSet<Option<u32>> {
         let mut stopped = BTreeSet::new();
         let mut running = BTreeSet::new();
-        for id in self.core.allocations().steps_of(script, None) {
-            let Some(step) = self.core.jobs().get(id) else { continue };
+        for id in self.core.tables().steps_of(script, None) {
+            let Some(step) = self.core.tables().job(id) else { continue };
             let tasks = if self.links.stop_signals.is_job_stopped(id) { &mut stopped } else { &mut running };
             tasks.insert(step.resource_request().parent_task());
         }
@@ -348,14 +348,14 @@ impl JobListing<'_> {
         };
         let cause = match state {
             JobState::Waiting => self.core.status().slurm_reason_code(view.id),
-            JobState::Running if self.core.nodes().runs_prolog_of(view.id) => PROLOG_REASON,
+            JobState::Running if self.core.tables().runs_prolog_of(view.id) => PROLOG_REASON,
             _ => cause_of_state(view),
         };
         JobRunDetail {
             held: match nodes.first() {
                 Some((first, _)) if view.resource_request().shape.is_some() && !awaits_node => sum_resources(
-                    &self.core.allocations().nodes_of_script(view.id, None, *first),
-                    Some(self.core.allocations().meter(view.id).held()),
+                    &self.core.tables().nodes_of_script(view.id, None, *first),
+                    Some(self.core.tables().job_meter(view.id).held()),
                 ),
                 Some(_) if view.kind() == JobKind::Direct => resources_of_ranks(self.core, view, &nodes),
                 _ => None,
@@ -399,16 +399,19 @@ impl JobListing<'_> {
         let wants = view.resource_request();
         let cores = wants.scheduling.cores_min;
         let mut runs = Vec::new();
-        let jobs = self.core.jobs();
         let stopped_tasks = self.tasks_with_stopped_steps(view.id);
         let mut waiting: BTreeMap<_, Vec<u32>> = BTreeMap::new();
         let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
-            let limit_ms = jobs.own_task_limit_s(view.id, subtask).map(|seconds| u64::from(seconds) * 1000);
-            let suspended_since = jobs.task_suspended_since(view.id, subtask);
+            let limit_ms = self
+                .core
+                .tables()
+                .own_task_limit_s(view.id, subtask)
+                .map(|seconds| u64::from(seconds) * 1000);
+            let suspended_since = self.core.tables().task_suspended_since(view.id, subtask);
             let state = match entry.phase {
                 SubtaskPhase::Waiting | SubtaskPhase::Granted => {
-                    let hold = jobs.task_hold(view.id, subtask);
+                    let hold = self.core.tables().task_hold(view.id, subtask);
                     // As in Slurm, a task that has run is listed by itself.
                     let is_alone =
                         view.interruption(subtask).is_some() && waiting.len() < WAITING_TASK_ROWS_MAX;
@@ -429,9 +432,9 @@ impl JobListing<'_> {
                 Some(attempt) => attempt.since,
                 None => now,
             };
-            let own = self.core.allocations().nodes_of_script(view.id, Some(index), NodeId(entry.node));
+            let own = self.core.tables().nodes_of_script(view.id, Some(index), NodeId(entry.node));
             runs.push(JobRunDetail {
-                held: sum_resources(&own, self.core.allocations().meter(view.id).of_subtask(subtask))
+                held: sum_resources(&own, self.core.tables().job_meter(view.id).of_subtask(subtask))
                     .filter(|_| wants.shape.is_some()),
                 tasks: Array::from_indices(vec![index]).ok(),
                 state,

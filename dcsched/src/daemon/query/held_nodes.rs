@@ -15,7 +15,7 @@ struct NodeShare {
 }
 
 pub(super) fn held_nodes(core: &Cluster, view: &JobView<'_>, run: &JobRunDetail) -> Vec<HeldNode> {
-    let Some(first) = run.nodes.first().and_then(|name| core.nodes().node_by_name(name)) else {
+    let Some(first) = run.nodes.first().and_then(|name| core.tables().node_by_name(name)) else {
         return Vec::new();
     };
     let shares = match &run.tasks {
@@ -37,8 +37,8 @@ fn script_shares(
     first: NodeId,
 ) -> BTreeMap<NodeId, NodeShare> {
     let mut shares = BTreeMap::new();
-    for held in core.allocations().nodes_of_script(view.id, task, first) {
-        let cpus = core.allocations().cpus_of_script(view.id, task, held.node).cloned().unwrap_or_default();
+    for held in core.tables().nodes_of_script(view.id, task, first) {
+        let cpus = core.tables().cpus_of_script(view.id, task, held.node).cloned().unwrap_or_default();
         shares.insert(held.node, NodeShare { cpus, mem_bytes: held.mem_bytes, devices: held.devices });
     }
     shares
@@ -59,8 +59,8 @@ fn rank_shares(view: &JobView<'_>) -> BTreeMap<NodeId, NodeShare> {
 
 fn describe(core: &Cluster, node: NodeId, share: &NodeShare) -> HeldNode {
     let mut cpu_ids = CpuSet::new();
-    if let Some(topology) = core.nodes().get(node).and_then(|view| view.topology()) {
-        let per_core = core.nodes().cpus_per_core(node);
+    if let Some(topology) = core.tables().node(node).and_then(|view| view.topology()) {
+        let per_core = core.tables().cpus_per_core(node);
         for (index, cpu_core) in (0..).zip(&topology.cores) {
             if cpu_core.cpus.intersects(&share.cpus) {
                 (index * per_core..(index + 1) * per_core).for_each(|id| cpu_ids.insert(id));

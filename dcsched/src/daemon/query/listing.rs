@@ -32,7 +32,7 @@ impl JobListing<'_> {
     pub fn node_core_usage(&self, node: NodeId) -> NodeCores {
         let mut occupants = Vec::new();
         for (job, subtask) in self.attempts.started() {
-            if let Some(view) = self.core.jobs().get(job)
+            if let Some(view) = self.core.tables().job(job)
                 && let Some(running) = view.job().and_then(|job| job.running(subtask))
                 && running.placement.node == node.0
                 && running.predecessor.is_none()
@@ -42,7 +42,7 @@ impl JobListing<'_> {
             }
         }
         NodeCores {
-            topology: self.core.nodes().get(node).and_then(|view| view.topology().cloned()),
+            topology: self.core.tables().node(node).and_then(|view| view.topology().cloned()),
             running: occupants,
         }
     }
@@ -50,10 +50,10 @@ impl JobListing<'_> {
     /// The jobs that a request for these `ids` lists; without any it asks for all.
     pub fn listed_jobs(&self, mut ids: Vec<JobId>, with_ended: bool) -> Vec<JobId> {
         if ids.is_empty() {
-            ids.extend(self.core.jobs().all());
+            ids.extend(self.core.tables().job_ids());
         }
         ids.retain(
-            |id| matches!(self.core.jobs().get(*id), Some(view) if with_ended || view.status().is_none()),
+            |id| matches!(self.core.tables().job(*id), Some(view) if with_ended || view.status().is_none()),
         );
         ids
     }

@@ -21,11 +21,15 @@ pub struct NodeListing<'a> {
 
 impl NodeListing<'_> {
     pub fn rows(&self) -> Vec<NodeRow> {
-        self.core.nodes().all().map(|view| self.row(&view)).collect()
+        self.core.tables().all_nodes().map(|view| self.row(&view)).collect()
     }
 
     pub fn rows_of(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeRow> {
-        nodes.into_iter().filter_map(|node| self.core.nodes().get(node)).map(|view| self.row(&view)).collect()
+        nodes
+            .into_iter()
+            .filter_map(|node| self.core.tables().node(node))
+            .map(|view| self.row(&view))
+            .collect()
     }
 
     /// The rows of all nodes, and of those that providers could supply.
@@ -42,7 +46,7 @@ impl NodeListing<'_> {
         scheduling: &SchedulingInfo,
         policy: &PolicyRequest,
     ) -> Result<Vec<NodeRow>, Refusal> {
-        let is_allowed = self.core.admission().eligible_node_filter(uid, scheduling, policy)?;
+        let is_allowed = self.core.tables().eligible_node_filter(uid, scheduling, policy)?;
         let mut rows = self.rows_with_future_nodes();
         rows.retain(|row| is_allowed(&row.name));
         Ok(rows)
@@ -51,21 +55,19 @@ impl NodeListing<'_> {
     /// The nodes of an allocation or of its array `task`, each with the number of cores that it holds there.
     pub fn rows_of_allocation(&self, allocation: JobId, task: Option<u32>) -> Result<Vec<NodeRow>, String> {
         let row =
-            |node: NodeId, cores: u32| Some(NodeRow { cores, ..self.row(&self.core.nodes().get(node)?) });
+            |node: NodeId, cores: u32| Some(NodeRow { cores, ..self.row(&self.core.tables().node(node)?) });
         let mut rows = Vec::new();
-        match self.core.jobs().get(allocation).map(|view| view.resource_request()) {
+        match self.core.tables().job(allocation).map(|view| view.resource_request()) {
             // srun names no task.
             Some(request) if request.has_task_allocations() && task.is_none() => {
                 rows = self.rows();
                 rows.retain(|row| row.state != NodeState::Lost);
             }
             Some(request) if request.has_task_allocations() => {
-                if let Some(placement) = self.core.jobs().placement_of(allocation, task)
+                if let Some(placement) = self.core.tables().placement_of(allocation, task)
                     && placement.node != 0
                 {
-                    for held in
-                        self.core.allocations().nodes_of_script(allocation, task, NodeId(placement.node))
-                    {
+                    for held in self.core.tables().nodes_of_script(allocation, task, NodeId(placement.node)) {
                         rows.extend(row(held.node, held.cores));
                     }
                 }
@@ -73,12 +75,12 @@ impl NodeListing<'_> {
             // The steps of an array's tasks may be on any node.
             Some(request) if request.own_allocation.is_none() => rows = self.rows(),
             _ => {
-                for (node, cores) in self.core.allocations().allocation_cores(allocation) {
-                    if self.core.allocations().task_has_node(allocation, task, node) {
+                for (node, cores) in self.core.tables().allocation_cores(allocation) {
+                    if self.core.tables().task_has_node(allocation, task, node) {
                         rows.extend(row(node, cores));
                     }
                 }
-                if rows.is_empty() && self.core.jobs().allocation_cpus(allocation).is_none() {
+                if rows.is_empty() && self.core.tables().allocation_cpus(allocation).is_none() {
                     return Err(format!(
                         "there is no allocation {allocation} any more: its script has ended; unset DC_ALLOCATION to submit a job of its own"
                     ));
@@ -98,7 +100,7 @@ impl NodeListing<'_> {
             .core
             .status()
             .node_control_text(view.id)
-            .or_else(|| self.core.rules().maintenance_texts(view.id).next())
+            .or_else(|| self.core.tables().maintenance_texts(view.id).next())
             .or_else(|| self.providers.describe_node_origin(view.name()));
         NodeRow {
             memory_used_bytes: view.memory_used_bytes(),
@@ -107,8 +109,8 @@ impl NodeListing<'_> {
                 _ => 0,
             },
             weight: policy.node_weights.of(view.name()),
-            shown_state: self.core.nodes().shown_node_state(view.id),
-            is_reboot_pending: self.core.nodes().is_reboot_pending(view.id),
+            shown_state: self.core.tables().shown_node_state(view.id),
+            is_reboot_pending: self.core.tables().is_reboot_pending(view.id),
             memory_free_bytes: if view.is_connected() { facts.memory_free_bytes } else { 0 },
             number: view.id.0,
             name: view.name().to_owned(),

@@ -44,7 +44,7 @@ impl RunningAttempts {
         ranks: &mut Vec<RankProgress>,
     ) {
         ranks.retain_mut(|rank| {
-            let Some(view) = core.jobs().get(id) else { return false };
+            let Some(view) = core.tables().job(id) else { return false };
             let Some(job) = view.job() else { return false };
             let Some(running) = job.running(rank.subtask) else { return false };
             if running.attempt != rank.attempt

@@ -43,7 +43,7 @@ pub(crate) fn listed_state(core: &Cluster, view: &JobView<'_>) -> JobState {
 /// Whether an array has tasks with processes, and an operator has suspended each of them.
 fn are_all_tasks_suspended(core: &Cluster, view: &JobView<'_>) -> bool {
     let Some(job) = view.job() else { return false };
-    let suspended = core.jobs().suspended_tasks(view.id);
+    let suspended = core.tables().suspended_tasks(view.id);
     if suspended.is_empty() {
         return false;
     }
@@ -77,7 +77,7 @@ fn lacks_first_result(view: &JobView<'_>) -> bool {
 impl JobListing<'_> {
     /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
     pub(super) fn job_row(&self, caller: Caller, id: JobId, with_reason: bool) -> Option<JobRow> {
-        let view = self.core.jobs().get(id)?;
+        let view = self.core.tables().job(id)?;
         let audience = caller.audience(view.uid());
         let silence = describe_silence(self.silences, &view);
         let reason = match view.status() {
@@ -112,7 +112,7 @@ impl JobListing<'_> {
                 .map(|ns| ns_to_ms(ns / u64::from(cores)))
                 .or_else(|| extrapolate_remaining_ms(ran_ms?, cells_done, left))
         };
-        let held: Vec<u32> = self.core.allocations().allocation_cores(id).map(|(_, cores)| cores).collect();
+        let held: Vec<u32> = self.core.tables().allocation_cores(id).map(|(_, cores)| cores).collect();
         if !held.is_empty() {
             cores = held.iter().sum();
             nodes = held.len() as u32;

@@ -12,7 +12,7 @@ use dcsched_core::cluster::{Cluster, JobId, QosPolicy, SchedulingPolicy};
 use jiff::{Timestamp, ToSpan};
 
 pub fn site_status(core: &Cluster, policy: &PolicySettings, in_force: &SchedulingPolicy) -> SiteStatus {
-    let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.rules().site_info() };
+    let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.tables().site_info() };
     for (rules, queue) in site.queue_rules.iter_mut().zip(&policy.queues) {
         rules.access = queue_access(queue, &in_force.qos);
     }
@@ -55,7 +55,7 @@ fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationR
             until_ms: unix_ms(time.end),
             users: reservation.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
             accounts: reservation.accounts.clone().unwrap_or_default(),
-            jobs: core.rules().reservation_job_count(index),
+            jobs: core.tables().reservation_job_count(index),
             rules: ReservationRules {
                 cores: reservation.cores,
                 repeat: reservation.repeat.map(|repeat| repeat.word().to_owned()),
@@ -69,8 +69,8 @@ fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationR
 /// Returns a job's queue names and account name for listings. A list of queues that is too long for a label is cut to
 /// its first queue.
 pub fn queue_and_account_labels(core: &Cluster, id: JobId) -> Option<[String; 2]> {
-    let scheduling = &core.jobs().get(id)?.resource_request().scheduling;
-    let mut queues = core.jobs().queue_label(id);
+    let scheduling = &core.tables().job(id)?.resource_request().scheduling;
+    let mut queues = core.tables().queue_label(id);
     if SchedulingInfo::from_names(Some(&queues), None).is_err() {
         queues.clone_from(&scheduling.queue);
     }
@@ -84,14 +84,14 @@ pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32
         lease_ms: settings.lease_ms(),
         jobs_max: settings.core.jobs_max as u64,
         tasks_max: settings.subtasks_max.min(SUBTASKS_MAX.into()),
-        accounts: core.queues().accounts_of_user(uid),
-        queue: core.queues().default_queue(uid),
+        accounts: core.tables().accounts_of_user(uid),
+        queue: core.tables().default_queue(uid),
         now_ms: clock::unix_ms(),
         refuses_mpi_gather: !settings.core.allows_mpi_gather,
         scheduler: SchedulerFacts {
             uid: settings.own_uid,
             grace_max_ms: settings.grace_max_ms,
-            has_preemption: core.queues().is_preemption_enabled(),
+            has_preemption: core.tables().is_preemption_enabled(),
         },
     }
 }

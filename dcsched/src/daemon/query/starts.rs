@@ -24,9 +24,9 @@ impl StartForecast {
         if began < self.valid_until {
             return;
         }
-        self.starts = core.placement().forecast_starts();
+        self.starts = core.tables().forecast_starts();
         let took = clock::now().saturating_sub(began);
-        if core.jobs().all().nth(REUSED_JOBS_MIN).is_some() {
+        if core.tables().job_ids().nth(REUSED_JOBS_MIN).is_some() {
             self.valid_until = began.saturating_add(took * REUSE_FACTOR);
         }
     }

@@ -30,7 +30,7 @@ pub fn check_changes(
         change.ticket.get_or_insert_default();
     }
     if let Some(others) = &mut change.others {
-        core.jobs().resolve_task_numbers(&mut others.after);
+        core.tables().resolve_task_numbers(&mut others.after);
     }
     if let Some(begin_ns) = &mut change.begin_ns
         && *begin_ns > 0
@@ -54,7 +54,7 @@ pub fn check_changes(
         {
             own.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
         }
-        core.admission().check_change(id, &own).map_err(|why| refusal(why.to_string()))?;
+        core.tables().check_change(id, &own).map_err(|why| refusal(why.to_string()))?;
         if own.requeue {
             let tasks = requeued_tasks(core, id, &own);
             core.status()
@@ -79,8 +79,8 @@ fn is_for_rest_of_array(core: &Cluster, id: JobId, change: &Change) -> bool {
     if *change == own_settings {
         return false;
     }
-    let named = core.jobs().unfinished_tasks(id, Some(tasks));
-    !named.is_empty() && named == core.jobs().unfinished_tasks(id, None)
+    let named = core.tables().unfinished_tasks(id, Some(tasks));
+    !named.is_empty() && named == core.tables().unfinished_tasks(id, None)
 }
 
 /// Refuses a change that only an operator may make.
@@ -89,7 +89,7 @@ fn check_needs_no_operator(core: &Cluster, view: &JobView<'_>, change: &Change) 
     if let Some(held) = change.held {
         let concerns_tasks = change.tasks.is_some() || held == Hold::No;
         if concerns_tasks
-            && core.jobs().task_holds(id, change.tasks.as_ref()).any(|(_, hold)| hold == Hold::ByOperator)
+            && core.tables().task_holds(id, change.tasks.as_ref()).any(|(_, hold)| hold == Hold::ByOperator)
         {
             return Err(format!("a task of job {id} is held by an operator: ask one to release it"));
         }
@@ -114,14 +114,13 @@ fn check_needs_no_operator(core: &Cluster, view: &JobView<'_>, change: &Change) 
 
 /// The time limit of a job that runs, or the shortest of those of the named `tasks` that run.
 fn shortest_running_time_limit(core: &Cluster, view: &JobView<'_>, tasks: Option<&Array>) -> Option<u64> {
-    let jobs = core.jobs();
-    if !jobs.is_job_running(view.id) {
+    if !core.tables().is_job_running(view.id) {
         return None;
     }
     let options = view.job().map(|job| &job.spec().options);
     let Some(array) = options.and_then(|options| options.array.as_ref()) else { return view.time_limit_ns() };
-    let running = jobs.running_tasks(view.id, tasks.unwrap_or(array));
-    let limits_s = running.into_iter().map(|subtask| jobs.task_limit_s(view.id, subtask));
+    let running = core.tables().running_tasks(view.id, tasks.unwrap_or(array));
+    let limits_s = running.into_iter().map(|subtask| core.tables().task_limit_s(view.id, subtask));
     let shortest_s = limits_s.filter(|seconds| *seconds > 0).min()?;
     Some(u64::from(shortest_s) * SECOND_NS)
 }
@@ -129,7 +128,7 @@ fn shortest_running_time_limit(core: &Cluster, view: &JobView<'_>, tasks: Option
 /// The running tasks that a change requeues; `None` unless it requeues named tasks.
 pub fn requeued_tasks(core: &Cluster, id: JobId, change: &Change) -> Option<Vec<SubtaskId>> {
     match &change.tasks {
-        Some(tasks) if change.requeue => Some(core.jobs().running_tasks(id, tasks)),
+        Some(tasks) if change.requeue => Some(core.tables().running_tasks(id, tasks)),
         _ => None,
     }
 }
@@ -141,7 +140,7 @@ pub fn describe_change(
     change: &Change,
     requeued_tasks: Option<&[SubtaskId]>,
 ) -> String {
-    let ended = if change.requeue { core.jobs().ended_runs(id, change.tasks.as_ref()).len() } else { 0 };
+    let ended = if change.requeue { core.tables().ended_runs(id, change.tasks.as_ref()).len() } else { 0 };
     if ended > 0 && change.tasks.is_none() {
         return format!("job {id} is requeued");
     } else if ended > 0 {
@@ -165,8 +164,8 @@ pub fn describe_change(
     if held != Hold::No {
         return format!("{subject} is held");
     }
-    let was_free = matches!(core.jobs().get(id), Some(view) if view.resource_request().waits.held == Hold::No)
-        && core.jobs().task_holds(id, change.tasks.as_ref()).next().is_none();
+    let was_free = matches!(core.tables().job(id), Some(view) if view.resource_request().waits.held == Hold::No)
+        && core.tables().task_holds(id, change.tasks.as_ref()).next().is_none();
     if was_free {
         format!("{subject} was not held: see dcctl explain {id}")
     } else {

@@ -80,7 +80,7 @@ impl OrderCheck<'_> {
     /// The nodes with these names; all nodes for no names.
     fn named_nodes(&self, names: &[String]) -> Result<Vec<NodeId>, String> {
         if names.is_empty() {
-            Ok(self.core.nodes().all().map(|node| node.id).collect())
+            Ok(self.core.tables().all_nodes().map(|node| node.id).collect())
         } else {
             find_nodes(self.core, names)
         }
@@ -112,10 +112,10 @@ impl OrderCheck<'_> {
     }
 
     fn can_be_rebooted(&self, node: NodeId) -> bool {
-        if self.core.nodes().shown_node_state(node) == Some(NodeState::Rebooting) {
+        if self.core.tables().shown_node_state(node) == Some(NodeState::Rebooting) {
             return true;
         }
-        match self.core.nodes().get(node) {
+        match self.core.tables().node(node) {
             Some(view) => view.state != NodeState::Lost && !self.providers.supplies_node(view.name()),
             None => false,
         }
@@ -147,7 +147,7 @@ impl OrderCheck<'_> {
         let mut nodes = Vec::new();
         let mut rebooting = Vec::new();
         for node in self.named_nodes(names)? {
-            match self.core.nodes().reboot_stage(node) {
+            match self.core.tables().reboot_stage(node) {
                 Some(RebootStage::Rebooting(_)) => rebooting.push(node),
                 Some(_) => nodes.push(node),
                 None => {}
@@ -162,10 +162,9 @@ impl OrderCheck<'_> {
     }
 
     fn check_task_suspend_order(&self, job: JobId, tasks: &Array, is_suspended: bool) -> CheckedOrder {
-        let jobs = self.core.jobs();
-        let running = self.core.admission().check_task_suspension(job, tasks)?;
-        let was_suspended = jobs.is_suspended(job)
-            || running.iter().any(|task| jobs.task_suspended_since(job, *task).is_some());
+        let running = self.core.tables().check_task_suspension(job, tasks)?;
+        let was_suspended = self.core.tables().is_suspended(job)
+            || running.iter().any(|task| self.core.tables().task_suspended_since(job, *task).is_some());
         let subject = count_with_noun(running.len() as u64, "task", "tasks");
         let effect = match (is_suspended, was_suspended) {
             (true, _) => "suspended",
@@ -181,10 +180,11 @@ impl OrderCheck<'_> {
         let mut events = Vec::new();
         let mut lines = Vec::new();
         for job in jobs.iter().copied().map(JobId) {
-            self.core.admission().check_suspension(job, is_suspended)?;
+            self.core.tables().check_suspension(job, is_suspended)?;
             if is_suspended {
                 lines.push(format!("job {job} is suspended"));
-            } else if self.core.jobs().is_suspended(job) || !self.core.jobs().suspended_tasks(job).is_empty()
+            } else if self.core.tables().is_suspended(job)
+                || !self.core.tables().suspended_tasks(job).is_empty()
             {
                 lines.push(format!("job {job} goes on"));
             } else {

@@ -20,7 +20,7 @@ pub(super) const MOVE_LINES_MAX: usize = 4096;
 pub(super) fn find_nodes(core: &Cluster, names: &[String]) -> Result<Vec<NodeId>, String> {
     let mut nodes = Vec::new();
     for name in names {
-        let Some(node) = core.nodes().node_by_name(name) else {
+        let Some(node) = core.tables().node_by_name(name) else {
             return Err(format!(
                 "no node is called {}: nothing was changed (dcinfo lists them)",
                 escaped(name)
@@ -79,9 +79,9 @@ pub fn resume_reply_text(core: &Cluster, names: &[String], nodes: &[NodeId]) -> 
     let mut usable = Vec::new();
     let mut absent = Vec::new();
     for (name, node) in names.iter().zip(nodes) {
-        let is_connected = matches!(core.nodes().get(*node), Some(view) if view.is_connected());
+        let is_connected = matches!(core.tables().node(*node), Some(view) if view.is_connected());
         if is_connected
-            || matches!(core.nodes().shown_node_state(*node), Some(state) if state.is_placeholder())
+            || matches!(core.tables().shown_node_state(*node), Some(state) if state.is_placeholder())
         {
             usable.push(name.clone());
         } else {
@@ -136,11 +136,11 @@ pub fn on_forget_jobs(core: &Cluster, caller: Caller, jobs: &[u64]) -> Result<Re
 }
 
 fn forget_refusal_reason(core: &Cluster, node: NodeId) -> Option<String> {
-    let view = core.nodes().get(node).filter(|view| view.state != NodeState::Lost)?;
+    let view = core.tables().node(node).filter(|view| view.state != NodeState::Lost)?;
     if view.is_connected() {
         return Some("is connected: stop its dcd first".to_owned());
     }
-    let left_ns = core.nodes().lease_expiry(node).unwrap_or(0).saturating_sub(clock::now());
+    let left_ns = core.tables().lease_expiry(node).unwrap_or(0).saturating_sub(clock::now());
     let left_s = left_ns.div_ceil(1_000_000_000);
     Some(format!("may run something until its lease ends: forget it in {left_s} s"))
 }

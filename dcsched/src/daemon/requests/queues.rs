@@ -25,8 +25,8 @@ pub fn policy_event(
 /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.
 pub fn held_job_warnings(core: &Cluster) -> Vec<String> {
     let mut reasons = BTreeMap::new();
-    for id in core.jobs().all() {
-        if let Some(reason) = core.admission().policy_hold_with_update_keys(id) {
+    for id in core.tables().job_ids() {
+        if let Some(reason) = core.tables().policy_hold_with_update_keys(id) {
             let (_, count) = reasons.entry(reason).or_insert((id, 0));
             *count += 1;
         }
@@ -44,7 +44,7 @@ pub fn held_job_warnings(core: &Cluster) -> Vec<String> {
 /// be misspelt.
 pub fn unknown_node_warning(core: &Cluster, site: &SitePolicy) -> Option<String> {
     let mut names = site.node_names();
-    for node in core.nodes().all() {
+    for node in core.tables().all_nodes() {
         names.remove(node.name());
     }
     let first = names.pop_first()?;

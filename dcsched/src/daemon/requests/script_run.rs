@@ -18,8 +18,8 @@ pub fn authorized_script(
     job: JobUuid,
     subtask: SubtaskId,
 ) -> Result<JobView<'_>, String> {
-    if let Some(id) = core.jobs().job_by_uuid(job)
-        && let Some(view) = core.jobs().get(id)
+    if let Some(id) = core.tables().job_by_uuid(job)
+        && let Some(view) = core.tables().job(id)
         && view.is_script()
         && view.status().is_none()
         && matches!(view.job(), Some(job) if subtask.index() < job.spec().needs.len())
@@ -53,7 +53,7 @@ pub fn on_script_run_query(
                 || script.node_of_lost_step(subtask, running.attempt).is_some());
     }
     if let Some((started, limit_ns)) = start_and_time_limit(core, script, ledger, subtask)
-        && !core.jobs().continues_after_gap(Target::subtask(script.id, subtask))
+        && !core.tables().continues_after_gap(Target::subtask(script.id, subtask))
     {
         state.time_left_ns = Some(started.saturating_add(limit_ns).saturating_sub(clock::now()));
     }

@@ -12,10 +12,10 @@ pub fn self_stop_events(
     job: JobId,
     tasks: Option<&[SubtaskId]>,
 ) -> Vec<ClusterEvent> {
-    if !matches!(core.jobs().get(job), Some(view) if view.is_script() && view.job().is_some()) {
+    if !matches!(core.tables().job(job), Some(view) if view.is_script() && view.job().is_some()) {
         return Vec::new();
     }
-    let own_task = match in_job.and_then(|(id, task)| core.jobs().script_of(id, task)) {
+    let own_task = match in_job.and_then(|(id, task)| core.tables().script_of(id, task)) {
         Some((script, task)) if script == job => task,
         _ => return Vec::new(),
     };

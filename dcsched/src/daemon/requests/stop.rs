@@ -41,7 +41,7 @@ pub fn on_stop(
 
 /// What becomes of a job that the caller cancels if it is in one of these states, or in any state if none is named.
 pub fn cancel_outcome(core: &Cluster, caller: Caller, id: JobId, states: &[String]) -> CancelOutcome {
-    let Some(view) = core.jobs().get(id) else { return CancelOutcome::UnknownJob };
+    let Some(view) = core.tables().job(id) else { return CancelOutcome::UnknownJob };
     if !caller.may(Permission::Stop, Some(view.uid())) {
         return CancelOutcome::NotOwner;
     }
@@ -67,7 +67,7 @@ pub fn job_to_signal(
     if !(1..=SIGNAL_MAX).contains(&signal) {
         return Err(format!("{signal} is not a signal"));
     }
-    if core.jobs().is_suspended(view.id) {
+    if core.tables().is_suspended(view.id) {
         return Err(format!(
             "job {} is suspended, and gets no signal: cancel it, or have an operator continue it",
             view.id
@@ -85,7 +85,7 @@ pub fn may_end_program(signal: u8) -> bool {
 /// Whether a job is a step of srun whose script has restart files.
 pub fn is_step_of_restarting_script(core: &Cluster, view: &JobView<'_>) -> bool {
     let request = view.resource_request();
-    let Some(script) = request.allocation.and_then(|id| core.jobs().get(id)) else { return false };
+    let Some(script) = request.allocation.and_then(|id| core.tables().job(id)) else { return false };
     request.step.is_some()
         && matches!(script.job(), Some(job) if job.spec().options.failure.has_restart_files)
 }
@@ -94,7 +94,7 @@ pub fn is_step_of_restarting_script(core: &Cluster, view: &JobView<'_>) -> bool 
 pub fn wake_placeholder(core: &Cluster, caller: Caller, which: JobRef, signal: u8) -> Option<ClusterEvent> {
     let view = caller.authorized_job(core, which, Permission::Signal).ok()?;
     let is_end = [nix::libc::SIGURG, nix::libc::SIGWINCH].contains(&signal.into());
-    if !is_end || !view.resource_request().is_interactive() || !core.jobs().is_suspended(view.id) {
+    if !is_end || !view.resource_request().is_interactive() || !core.tables().is_suspended(view.id) {
         return None;
     }
     Some(ClusterEvent::Control(dcsched_core::cluster::ControlEvent::Suspend {

@@ -45,7 +45,7 @@ pub fn submission_limits(
 ) -> SubmissionLimits {
     SubmissionLimits {
         bytes_max: settings.submit_bytes_max,
-        task_time_s: core.admission().default_time_ns(uid, wants).map(|ns| (ns / 1_000_000_000) as u32),
+        task_time_s: core.tables().default_time_ns(uid, wants).map(|ns| (ns / 1_000_000_000) as u32),
         subtasks_left: settings.subtasks_max.saturating_sub(job_cache.live_subtask_count()),
         user_subtasks_max: settings
             .site_policy
@@ -133,7 +133,7 @@ impl Submissions {
         limits: SubmissionLimits,
         sent: RawSubmission,
     ) -> Result<Option<ValidatedSubmission>, String> {
-        let is_known = |uuid: JobUuid| core.jobs().job_by_uuid(uuid).is_some();
+        let is_known = |uuid: JobUuid| core.tables().job_by_uuid(uuid).is_some();
         if let Some(record) = submission::decode_job_record_if_small(&sent.record) {
             return submission::validate_submission(limits, sent, record, is_known).map(Some);
         }
@@ -176,8 +176,8 @@ impl Submissions {
             return;
         };
         let mut warnings = Vec::new();
-        if let Some(view) = core.jobs().get(job) {
-            warnings.extend(core.admission().time_limit_warning(view.resource_request()));
+        if let Some(view) = core.tables().job(job) {
+            warnings.extend(core.tables().time_limit_warning(view.resource_request()));
             warnings.extend(mail_warning(settings, &view));
         }
         warnings.extend(remarks.warning);

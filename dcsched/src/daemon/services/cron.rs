@@ -82,7 +82,7 @@ impl CronLateness {
             return None;
         }
         let (uid, index, entry, past) = crontabs.next_due_run()?;
-        let previous = match core.jobs().get(past.job).filter(|view| view.status().is_none()) {
+        let previous = match core.tables().job(past.job).filter(|view| view.status().is_none()) {
             None => PreviousCronJob::Ended,
             Some(view) if view.first_launch().is_none() => PreviousCronJob::Pending,
             Some(_) => PreviousCronJob::Running,
@@ -238,7 +238,7 @@ impl DueCronRun {
         key[..4].copy_from_slice(b"cron");
         key[4..8].copy_from_slice(&self.entry.line.to_le_bytes());
         key[8..].copy_from_slice(&self.due_s.to_le_bytes());
-        if matches!(core.jobs().job_by_key(self.uid, key), Some(job) if job <= self.last_job) {
+        if matches!(core.tables().job_by_key(self.uid, key), Some(job) if job <= self.last_job) {
             // The date was set back, and this second has come again.
             key[8..].copy_from_slice(&(!self.last_job.0).to_le_bytes());
         }

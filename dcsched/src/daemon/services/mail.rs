@@ -134,7 +134,7 @@ pub fn mail_for_decision(
         return None;
     };
     settings.mailer.as_ref()?;
-    let view = core.jobs().get(job)?;
+    let view = core.tables().job(job)?;
     let wanted = mail_events(&view);
     if wanted == MailEvents::NONE {
         return None;
@@ -177,7 +177,7 @@ pub fn job_mail(
 ) -> Option<JobMail> {
     let mailer = settings.mailer.clone()?;
     let described = job_cache.decoded_job(core, job)?;
-    let view = core.jobs().get(job)?;
+    let view = core.tables().job(job)?;
     let id = match task {
         Some(task) => format!("{job}_{}", job_cache.user_subtask_number(job, task)),
         None => job.to_string(),

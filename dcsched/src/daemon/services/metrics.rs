@@ -151,9 +151,9 @@ impl MetricsServer {
     fn metrics_text(&self, view: &HealthView<'_>, figures: &LeaderFigures<'_>) -> String {
         let core = view.core;
         let aux_state = view.journal.aux_state();
-        let begun = aux_state.ledger.started_jobs().filter_map(|id| core.jobs().get(id));
+        let begun = aux_state.ledger.started_jobs().filter_map(|id| core.tables().job(id));
         let running = begun.filter(|job| rows::job_state(job) != JobState::Waiting).count() as u64;
-        let waiting = (core.jobs().unfinished_job_count() as u64).saturating_sub(running);
+        let waiting = (core.tables().unfinished_job_count() as u64).saturating_sub(running);
         let mut nodes: BTreeMap<_, u64> = NodeState::ALL
             .iter()
             .filter(|state| !state.is_placeholder())
@@ -162,8 +162,8 @@ impl MetricsServer {
         let mut used = 0;
         let mut idle = 0;
         let mut unavailable = 0;
-        for node in core.nodes().all() {
-            let state = core.nodes().shown_node_state(node.id).unwrap_or(node.state);
+        for node in core.tables().all_nodes() {
+            let state = core.tables().shown_node_state(node.id).unwrap_or(node.state);
             *nodes.entry(state.as_str()).or_default() += 1;
             let (all, taken) = node.total_and_used_cores();
             used += u64::from(taken);
@@ -254,7 +254,7 @@ fn write_usage_metrics(text: &mut String, core: &Cluster, accounting: &Accountin
         ("node_written_bytes_per_second", "What jobs write", |_, usage| usage.written_bytes_per_s as f64),
     ];
     let nodes: Vec<_> =
-        core.nodes().all().map(|node| (node, accounting.current_node_usage(node.id))).collect();
+        core.tables().all_nodes().map(|node| (node, accounting.current_node_usage(node.id))).collect();
     for (name, help, figure) in families {
         write_metric_family(
             text,
@@ -291,7 +291,7 @@ fn write_alarm_metrics(text: &mut String, view: &HealthView<'_>) {
     write_clock_metrics(text, view);
     let help = "Start of the last good backup, since 1970; 0 if none is known";
     write_metric_family(text, "backup_time_seconds", help, "", [("", view.last_backup_s())]);
-    let waited_s = match view.core.rules().find_stuck_job(clock::now()) {
+    let waited_s = match view.core.tables().find_stuck_job(clock::now()) {
         Some(stuck) => stuck.waited_ns / 1_000_000_000,
         None => 0,
     };

@@ -68,13 +68,13 @@ impl NodeMerges {
                 return true;
             }
             pending.check_at = now + CHECK_INTERVAL_NS;
-            let Some(view) = core.jobs().get(*id).filter(JobView::waits_for_merge) else { return false };
+            let Some(view) = core.tables().job(*id).filter(JobView::waits_for_merge) else { return false };
             let Some(described) = job_cache.decoded_job(core, *id) else { return false };
             if described.record.options.merge_command.is_empty() {
                 return false;
             }
             let merger =
-                core.jobs().job_by_key(view.uid(), view.merge_key()).and_then(|id| core.jobs().get(id));
+                core.tables().job_by_key(view.uid(), view.merge_key()).and_then(|id| core.tables().job(id));
             match merger {
                 _ if view.subscriber_count() > 0 => {}
                 Some(merger) if merger.status().is_none() => {}

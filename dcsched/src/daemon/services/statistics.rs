@@ -37,7 +37,7 @@ impl StatisticsCounter {
                 self.counts.submitted += 1;
             }
             ClusterRecord::JobBegan { job, .. } => {
-                let is_job = matches!(core.jobs().get(*job), Some(view) if view.resource_request().allocation.is_none());
+                let is_job = matches!(core.tables().job(*job), Some(view) if view.resource_request().allocation.is_none());
                 self.counts.started += u64::from(is_job);
             }
             _ => {}

@@ -127,7 +127,7 @@ impl TimeLimitWarnings {
 
     /// Schedules the signal and the mails that warn a running attempt before its time limit.
     pub fn plan_for_attempt(&mut self, core: &Cluster, ledger: &UsageLedger, job: JobId, subtask: SubtaskId) {
-        let Some(view) = core.jobs().get(job).filter(wants_warnings) else { return };
+        let Some(view) = core.tables().job(job).filter(wants_warnings) else { return };
         let Some(machine) = view.job() else { return };
         let options = &machine.spec().options;
         let has_limit_per_task = options.array.is_some() && view.time_limit_ns().is_none();
@@ -163,7 +163,7 @@ impl TimeLimitWarnings {
     /// delayed, since it would kill ranks that have no handlers yet.
     pub fn on_launch(&mut self, core: &Cluster, job: JobId) {
         let Some(&Some(due)) = self.planned.get(&(job, None, TimeLimitWarningKind::Signal)) else { return };
-        let Some(view) = core.jobs().get(job) else { return };
+        let Some(view) = core.tables().job(job) else { return };
         let Some((started, limit_ns)) = view.first_launch().zip(view.time_limit_ns()) else { return };
         if self.has_ranks_to_warn(core, job) {
             return;
@@ -177,7 +177,7 @@ impl TimeLimitWarnings {
 
     /// Whether a job may have ranks that run while others are launched. Those must get their signal in time.
     fn has_ranks_to_warn(&self, core: &Cluster, job: JobId) -> bool {
-        let Some(spec) = core.jobs().get(job).and_then(|view| view.job()).map(Job::spec) else {
+        let Some(spec) = core.tables().job(job).and_then(|view| view.job()).map(Job::spec) else {
             return false;
         };
         self.ready_at.contains_key(&job) && !spec.is_gang() && spec.needs.len() > 1
@@ -192,14 +192,14 @@ impl TimeLimitWarnings {
             return true;
         }
         // A restart of dcd during the prolog takes the launch back for a moment.
-        let machine = core.jobs().get(job).and_then(|view| view.job());
+        let machine = core.tables().job(job).and_then(|view| view.job());
         let is_unlaunched = matches!(machine, Some(machine) if machine.launched_count() == 0);
         (is_unlaunched || core.waits_for_prolog(job, None)) && !self.has_ranks_to_warn(core, job)
     }
 
     /// Schedules the warnings again for a job that ran before this scheduler started, or whose deadline has moved.
     pub fn plan_for_job(&mut self, core: &Cluster, ledger: &UsageLedger, job: JobId) {
-        let Some(view) = core.jobs().get(job).filter(wants_warnings) else { return };
+        let Some(view) = core.tables().job(job).filter(wants_warnings) else { return };
         let Some(machine) = view.job() else { return };
         if machine.spec().options.array.is_none() {
             self.plan_for_attempt(core, ledger, job, SubtaskId(0));
@@ -215,7 +215,7 @@ impl TimeLimitWarnings {
         while self.due()? <= now {
             let (_, key @ (job, subtask, kind)) = self.due.pop_first()?;
             let is_suspended =
-                matches!(subtask, Some(task) if core.jobs().task_suspended_since(job, task).is_some());
+                matches!(subtask, Some(task) if core.tables().task_suspended_since(job, task).is_some());
             let must_wait = kind == TimeLimitWarningKind::Signal
                 && (core.status().may_be_stalled(now, job) || self.is_starting(core, now, job, subtask));
             if is_suspended || must_wait {
@@ -223,7 +223,7 @@ impl TimeLimitWarnings {
                 continue;
             }
             self.planned.insert(key, None);
-            if !core.jobs().continues_after_gap(Target { job, subtask }) {
+            if !core.tables().continues_after_gap(Target { job, subtask }) {
                 return Some(key);
             }
         }
@@ -240,7 +240,7 @@ impl TimeLimitWarnings {
         job: JobId,
         task: Option<SubtaskId>,
     ) -> Vec<(JobId, UserSignal)> {
-        let Some(view) = core.jobs().get(job) else { return Vec::new() };
+        let Some(view) = core.tables().job(job) else { return Vec::new() };
         let warning = view.job().and_then(|machine| machine.spec().options.failure.warning);
         let Some(TimeLimitWarning { signal, leaders_only, .. }) = warning else { return Vec::new() };
         let message = |only| UserSignal { signal, only, leaders_only, wants_checkpoint: true };
@@ -252,7 +252,7 @@ impl TimeLimitWarnings {
         if view.is_script() && !leaders_only {
             self.steps_signalled.insert((job, task));
             let index = task.map(|task| job_cache.user_subtask_number(job, task).0);
-            for step in core.allocations().steps_of(job, index) {
+            for step in core.tables().steps_of(job, index) {
                 signals.push((step, message(None)));
             }
         }
@@ -288,7 +288,7 @@ pub fn start_and_time_limit(
         return view.first_launch().zip(view.time_limit_ns());
     }
     let started = ledger.running_attempt(view.id, subtask)?.since;
-    match core.jobs().task_limit_s(view.id, subtask) {
+    match core.tables().task_limit_s(view.id, subtask) {
         0 => None,
         seconds => Some((started, u64::from(seconds) * SECOND_NS)),
     }

@@ -82,8 +82,8 @@ impl RawSubmission {
     }
 
     pub fn apply_queue_defaults(&mut self, core: &Cluster) {
-        self.needs.of_array_task = core.admission().complete_shape(self.uid, &mut self.wants);
-        self.needs.memory_rules = core.admission().subtask_memory_rules(self.uid, &self.wants);
+        self.needs.of_array_task = core.tables().complete_shape(self.uid, &mut self.wants);
+        self.needs.memory_rules = core.tables().subtask_memory_rules(self.uid, &self.wants);
     }
 }
 

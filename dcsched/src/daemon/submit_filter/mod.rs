@@ -40,7 +40,9 @@ pub struct SubmitFilter {
 pub fn must_pass_filter(core: &Cluster, settings: &DaemonSettings, sent: &RawSubmission) -> bool {
     // A job that takes its cores from an allocation has been through the filter with that.
     let is_inside_job = sent.wants.allocation.is_some() && sent.wants.own_allocation.is_none();
-    settings.submit_filter.is_some() && !is_inside_job && core.jobs().job_by_key(sent.uid, sent.key).is_none()
+    settings.submit_filter.is_some()
+        && !is_inside_job
+        && core.tables().job_by_key(sent.uid, sent.key).is_none()
 }
 
 impl SubmitFilter {

@@ -48,7 +48,7 @@ impl JobUpdate {
 
     /// Whether the jobs are still as the filter has seen them.
     pub fn are_jobs_unchanged(&self, core: &Cluster) -> bool {
-        self.jobs.iter().all(|job| match core.jobs().get(job.id) {
+        self.jobs.iter().all(|job| match core.tables().job(job.id) {
             Some(view) => *view.resource_request() == job.request && *view.record() == job.record,
             None => false,
         })

@@ -43,7 +43,7 @@ impl Subscriptions {
     pub fn on_record(&mut self, core: &Cluster, job: JobId, seq: u64, record: &Record) {
         // A detached job may never have a subscriber, so its decisions are not kept. A late subscriber gets the state.
         if self.subscribers.is_tracking(job)
-            || !matches!(core.jobs().get(job), Some(view) if view.resource_request().detached)
+            || !matches!(core.tables().job(job), Some(view) if view.resource_request().detached)
         {
             self.subscribers.on_record(job, seq, record);
         }
@@ -117,7 +117,7 @@ impl Subscriptions {
         job: JobUuid,
         text: String,
     ) {
-        let Some(id) = core.jobs().job_by_uuid(job) else { return };
+        let Some(id) = core.tables().job_by_uuid(job) else { return };
         let mut frame = Vec::new();
         FromStarter::Notice { text }.encode(&mut frame);
         self.forward(connections, id, &ToClient::Report { job, node: node.0, frame });

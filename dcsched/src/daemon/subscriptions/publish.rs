@@ -87,7 +87,7 @@ impl Subscriptions {
                     %job,
                     connection, "an attached client is too far behind: sending it the job's full state"
                 );
-                let Some(view) = source.core.jobs().get(job) else { return };
+                let Some(view) = source.core.tables().job(job) else { return };
                 let client = WaitingClient { connection, request: 0 };
                 if !send_attached_reply(
                     connections,

@@ -293,7 +293,7 @@ impl ExportReplay<'_> {
         let mut sent =
             RawSubmission::new(uid, record.uuid.0, Box::new(request), dc_spool::job::encode(&record));
         sent.apply_queue_defaults(&self.site.core);
-        let default_s = self.site.core.admission().default_time_ns(uid, &sent.wants).map(|ns| ns / SECOND_NS);
+        let default_s = self.site.core.tables().default_time_ns(uid, &sent.wants).map(|ns| ns / SECOND_NS);
         let limits = SubmissionLimits {
             bytes_max: usize::MAX,
             subtasks_left: self.config.scheduler.subtasks_max,
@@ -319,7 +319,7 @@ impl ExportReplay<'_> {
         let usual_tick_ns = self.policy.policy.tick_ns;
         let mut idle_days = 0;
         let last_day = self.origin + REPLAY_DAYS_MAX * DAY_S;
-        while self.site.core.jobs().unfinished_job_count() > 0
+        while self.site.core.tables().unfinished_job_count() > 0
             && idle_days < IDLE_DAYS_MAX
             && self.next_calendar < last_day
         {
@@ -336,7 +336,7 @@ impl ExportReplay<'_> {
         let mut is_explained: Vec<_> = outcome.starts.iter().map(Option::is_some).collect();
         outcome.refused.values().flatten().for_each(|index| is_explained[*index] = true);
         for (_, indices) in submissions(self.export) {
-            let job = self.site.core.jobs().job_by_uuid(uuid_of(indices.start));
+            let job = self.site.core.tables().job_by_uuid(uuid_of(indices.start));
             let mut stuck = indices.filter(|index| !is_explained[*index]).peekable();
             if stuck.peek().is_some() {
                 let why = job

@@ -120,7 +120,7 @@ impl SimSite {
         self.running.insert((end.saturating_add(ns), job, subtask), running);
         self.observations.extend(
             self.core
-                .jobs()
+                .tables()
                 .job_by_uuid(job)
                 .filter(|_| on_request_ns.is_some())
                 .map(|id| (self.now, SiteObservation::Asked(id))),
@@ -148,7 +148,7 @@ impl SimSite {
         self.kernels.next.extend(saving.every_ns.map(|ns| (self.now + ns, which, SimKernelEvent::Periodic)));
         let progress_reports =
             vec![RankProgress { subtask, attempt, cells: 0, checkpoints: progress.checkpoints }];
-        let job = self.core.jobs().job_by_uuid(job).filter(|_| !saving.is_hidden)?;
+        let job = self.core.tables().job_by_uuid(job).filter(|_| !saving.is_hidden)?;
         Some(ClusterEvent::Checkpoints {
             job,
             progress: progress_reports,

@@ -236,7 +236,7 @@ impl SimSite {
             devices: devices.to_vec(),
         })));
         self.core
-            .nodes()
+            .tables()
             .node_by_name(name)
             .into_iter()
             .for_each(|node| self.step(ClusterEvent::ListingComplete { node }));
@@ -256,7 +256,7 @@ impl SimSite {
         let mut work = SiteJobWorkload::single_subtask(run_time_ns);
         work.is_array = array_tasks.is_some();
         work.subtasks = array_tasks.unwrap_or(1);
-        if let Some(need) = self.core.admission().complete_shape(UID, &mut request) {
+        if let Some(need) = self.core.tables().complete_shape(UID, &mut request) {
             work.cores = need.cores;
             work.mem_bytes = need.mem_bytes;
         }
@@ -304,7 +304,7 @@ impl SimSite {
     fn submit_to_core(&mut self, job: JobSubmission) -> Result<JobId, String> {
         let uuid = job.uuid;
         self.step(ClusterEvent::Submit { request: 0, job: Box::new(job) });
-        self.core.jobs().job_by_uuid(uuid).ok_or_else(|| std::mem::take(&mut self.refusal))
+        self.core.tables().job_by_uuid(uuid).ok_or_else(|| std::mem::take(&mut self.refusal))
     }
 
     /// Handles an event and all that follows from it at the same instant.
@@ -356,7 +356,7 @@ impl SimSite {
                 self.on_checkpoint_request(job, subtask)
             }
             ClusterAction::Ended { job, status } => {
-                self.core.jobs().get(job).into_iter().for_each(|view| self.scripts.forget(view.uuid()));
+                self.core.tables().job(job).into_iter().for_each(|view| self.scripts.forget(view.uuid()));
                 self.observations.push((self.now, SiteObservation::Ended(job, status)))
             }
             ClusterAction::Refused { text, .. } => self.refusal = text,
@@ -365,7 +365,7 @@ impl SimSite {
     }
 
     fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
-        let Some(view) = self.core.jobs().get(job) else { return };
+        let Some(view) = self.core.tables().job(job) else { return };
         let of_record = || {
             SiteJobWorkload::decode(&view.record())
                 .map(|it| ScriptRun { time_ns: it.run_time_ns, fails: it.fails })
@@ -378,7 +378,7 @@ impl SimSite {
             Some(forced) => (0, *forced),
             None => (run_time_ns, Outcome::Exited(work.fails.into())),
         };
-        if self.core.queues().is_preemption_enabled() && !outcome.is_start_failure() {
+        if self.core.tables().is_preemption_enabled() && !outcome.is_start_failure() {
             let report = Box::new(FromStarter::Started { subtask, attempt, pid: 1, from: None });
             self.pending_start_reports.push_back(ClusterEvent::StarterReport {
                 node,

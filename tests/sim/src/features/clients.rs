@@ -53,7 +53,7 @@ pub fn update_subscriptions(
         if job.request.detached || job.is_finished() {
             continue;
         }
-        let Some(id) = cluster.jobs().job_by_uuid(job_uuid(at)) else { continue };
+        let Some(id) = cluster.tables().job_by_uuid(job_uuid(at)) else { continue };
         let is_alive = now < job.client.dies_at.unwrap_or(Tick::MAX);
         let is_connected = job.client.epoch == Some(epoch);
         if is_alive || is_connected {

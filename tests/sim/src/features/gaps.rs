@@ -170,7 +170,7 @@ pub fn check_state(world: &WorldView, checker: &mut InvariantChecker) {
             continue;
         }
         let Some(id) = job.id else { continue };
-        let Some(view) = world.cluster.jobs().get(id) else { continue };
+        let Some(view) = world.cluster.tables().job(id) else { continue };
         let history = GapHistory::of(world.records, id);
         let limit_ns = view.time_limit_ns().unwrap_or(0);
         let is_right = match history.length_ns {

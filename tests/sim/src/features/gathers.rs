@@ -74,7 +74,7 @@ pub fn run_dcrun(
     cluster: &Cluster,
     checker: &InvariantChecker,
 ) -> Option<ClusterEvent> {
-    let view = cluster.jobs().get(jobs[at].id?)?;
+    let view = cluster.tables().job(jobs[at].id?)?;
     let is_due = view.waits_for_merge();
     if is_due && jobs[at].merge == SimMerge::NotDue {
         jobs[at].merge = SimMerge::Due;

@@ -60,10 +60,10 @@ pub fn limit_of_launch(
         _ if job.needed_bytes == 0 => 0,
         (_, Some(script)) => checker.attempts[&script].mem_bytes,
         (SimJobKind::Script, None) => {
-            world.cluster.allocations().script_memory_limit(id, None, NodeId(placement.node))
+            world.cluster.tables().script_memory_limit(id, None, NodeId(placement.node))
         }
         (SimJobKind::Array, None) => {
-            world.cluster.allocations().script_memory_limit(id, Some(key.1.0), NodeId(placement.node))
+            world.cluster.tables().script_memory_limit(id, Some(key.1.0), NodeId(placement.node))
         }
         (SimJobKind::Plain | SimJobKind::Gang, None) => placement.mem_bytes(),
     }

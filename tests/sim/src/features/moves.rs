@@ -72,7 +72,7 @@ pub fn progress_of(starter: &SimStarter, jobs: &[SimJob], checker: &InvariantChe
 /// Sometimes an operator drains a node with `--move`.
 pub fn random_drains(random: &mut SimRng, cluster: &Cluster) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
-    for node in cluster.nodes().all() {
+    for node in cluster.tables().all_nodes() {
         if random.chance(30) {
             let reason = OPERATOR_DRAIN_REASON.to_owned();
             events.push(ClusterEvent::Drain { node: node.id, drain: true, reason });
@@ -85,7 +85,7 @@ pub fn random_drains(random: &mut SimRng, cluster: &Cluster) -> Vec<ClusterEvent
 /// Sooner or later an operator resumes a node that was drained by request, or for a failed hook.
 pub fn random_resumes(random: &mut SimRng, cluster: &Cluster) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
-    for node in cluster.nodes().all() {
+    for node in cluster.tables().all_nodes() {
         if matches!(node.drain_reason(), Some(OPERATOR_DRAIN_REASON | HOOK_FAILURE)) && random.chance(100) {
             events.push(ClusterEvent::Drain { node: node.id, drain: false, reason: String::new() });
         }
@@ -129,7 +129,7 @@ fn check_move_off_node(
     checker.require(has_saved, ClusterViolation::MovedUnsaved(at));
     // A reboot moves jobs too.
     let is_ordered = world.faults.operated > 0
-        || world.cluster.nodes().all().any(|node| world.drain_state(node.id) == DrainState::Moving);
+        || world.cluster.tables().all_nodes().any(|node| world.drain_state(node.id) == DrainState::Moving);
     let kind = world.jobs[at].work.kind;
     let moves_whole = matches!(kind, SimJobKind::Script | SimJobKind::Gang);
     checker.require(is_ordered && moves_whole == subtask.is_none(), ClusterViolation::WronglyMoved(at));
@@ -160,7 +160,7 @@ pub fn check_state(world: &WorldView, checker: &mut InvariantChecker) {
         return;
     }
     let has_other_node =
-        world.cluster.nodes().all().any(|node| world.drain_state(node.id) == DrainState::InService);
+        world.cluster.tables().all_nodes().any(|node| world.drain_state(node.id) == DrainState::InService);
     for key in checker.running_attempts() {
         let job = &world.jobs[key.0];
         let can_move = job.work.kind == SimJobKind::Plain

@@ -7,7 +7,7 @@ use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::shape::describe_shape;
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Queues, Refusal, Tables};
+use crate::cluster::{Cluster, JobId, JobSubmission, NodeId, Refusal, Tables};
 use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobOptions;
 use std::sync::Arc;
@@ -81,10 +81,10 @@ fn closed_text(what: &str, name: &str, exists: bool) -> String {
     format!("{what} {name} {why}")
 }
 
-impl<'a> Admission<'a> {
+impl Tables {
     /// Returns the queue that a user's job would get with the queue and account names in `named`.
-    pub(crate) fn queue_for_user(self, uid: u32, named: &SchedulingInfo) -> Result<&'a QueuePolicy, String> {
-        let policy = self.tables.queue_index.policy();
+    pub(crate) fn queue_for_user(&self, uid: u32, named: &SchedulingInfo) -> Result<&QueuePolicy, String> {
+        let policy = self.queue_index.policy();
         let account = policy.choose_account(uid, &named.account)?;
         let queue = policy.choose_queue(uid, account, &named.queue)?;
         Ok(&policy.queues[queue])
@@ -92,12 +92,12 @@ impl<'a> Admission<'a> {
 
     /// Returns the indices of those requested queues that admit a job; at least one.
     pub(crate) fn admitting_queues(
-        self,
+        &self,
         uid: u32,
         named: &SchedulingInfo,
         request: &PolicyRequest,
     ) -> Result<Vec<usize>, String> {
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let account = policy.choose_account(uid, &named.account)?;
         let mut queues = Vec::new();
         for name in &request.queues {
@@ -111,18 +111,18 @@ impl<'a> Admission<'a> {
         Ok(queues)
     }
 
-    pub(crate) fn first_admitting_queue(self, uid: u32, request: &ResourceRequest) -> Option<usize> {
+    pub(crate) fn first_admitting_queue(&self, uid: u32, request: &ResourceRequest) -> Option<usize> {
         self.admitting_queues(uid, &request.scheduling, request.policy()).ok()?.first().copied()
     }
 
     /// Returns a predicate on node names: whether a user's job could get that node.
-    pub fn eligible_node_filter(
-        self,
+    pub fn eligible_node_filter<'a>(
+        &'a self,
         uid: u32,
         named: &SchedulingInfo,
         request: &'a PolicyRequest,
     ) -> Result<impl Fn(&String) -> bool + use<'a>, Refusal> {
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let queues = self.admitting_queues(uid, named, request)?;
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
@@ -133,15 +133,15 @@ impl<'a> Admission<'a> {
 
     /// Why the site's policy no longer admits a job. The job is held for as long as that lasts.
     #[must_use]
-    pub fn policy_hold_reason(self, id: JobId) -> Option<String> {
+    pub fn policy_hold_reason(&self, id: JobId) -> Option<String> {
         self.policy_hold_with_update_keys(id).map(|(why, _)| why)
     }
 
     /// Returns why the site's policy holds a job, like [`Admission::policy_hold_reason`], and the `dcctl update` keys
     /// that would lift the hold.
     #[must_use]
-    pub fn policy_hold_with_update_keys(self, id: JobId) -> Option<(String, &'static str)> {
-        let entry = self.tables.durable.jobs.get(&id)?;
+    pub fn policy_hold_with_update_keys(&self, id: JobId) -> Option<(String, &'static str)> {
+        let entry = self.jobs.get(id)?;
         if entry.end.is_some() || entry.resource_request.allocation.is_some() {
             return None;
         }
@@ -154,12 +154,12 @@ impl<'a> Admission<'a> {
 
     /// Why a stored job would not be admitted to a queue.
     pub(super) fn queue_refusal_reason(
-        self,
+        &self,
         entry: &JobEntry,
         queue_name: &str,
     ) -> Option<(String, &'static str)> {
         const UPDATE_KEYS: &str = "queue=NAME or account=NAME";
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let request = &entry.resource_request;
         let account_name = &request.scheduling.account;
         let Ok(account) = policy.choose_account(entry.uid, account_name) else {
@@ -185,8 +185,8 @@ impl<'a> Admission<'a> {
 
     /// Gives a step the queue, account, QOS, reservation and licenses of its allocation. The step keeps its own
     /// constraint.
-    fn inherit_allocation_policy(self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
-        let Some(entry) = self.tables.jobs().require_entry(outer) else { return Ok(()) };
+    fn inherit_allocation_policy(&self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
+        let entry = &self.jobs[outer];
         let outer = &entry.resource_request;
         request.scheduling.queue = outer.scheduling.queue.clone();
         request.scheduling.account = outer.scheduling.account.clone();
@@ -198,7 +198,7 @@ impl<'a> Admission<'a> {
                 ));
             }
         }
-        if let Some(name) = self.tables.queue_index.policy().features.unknown_feature(&asked.constraint) {
+        if let Some(name) = self.queue_index.policy().features.unknown_feature(&asked.constraint) {
             return Err(format!("no node has the feature {name}: dcinfo -o name,features lists them"));
         }
         edit_policy_request(request, |policy| policy.constraint = asked.constraint.clone());
@@ -207,12 +207,12 @@ impl<'a> Admission<'a> {
 
     /// Fills in a job's account, queue, QOS and default time limit, and checks them. Returns the queue's index.
     pub(super) fn apply_queue_policy(
-        self,
+        &self,
         uid: u32,
         request: &mut ResourceRequest,
         options: &JobOptions,
     ) -> Result<usize, String> {
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let scheduling = &mut request.scheduling;
         let account = policy.choose_account(uid, &scheduling.account)?;
         let queue = policy.choose_queue(uid, account, &scheduling.queue)?;
@@ -248,8 +248,8 @@ impl<'a> Admission<'a> {
         Ok(queue)
     }
 
-    fn check_policy_request(self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
-        let policy = self.tables.queue_index.policy();
+    fn check_policy_request(&self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
+        let policy = self.queue_index.policy();
         if let Some((why, key)) = policy.unavailable_resource_reason(uid, account, request) {
             let list = match key.split('=').next() {
                 Some("reservation") => "dcctl reservations",
@@ -258,7 +258,7 @@ impl<'a> Admission<'a> {
             };
             return Err(format!("{why}: see {list}"));
         }
-        let index = &self.tables.queue_index;
+        let index = &self.queue_index;
         if let Some(reservation) = policy.reservation_of(request)
             && index.calendar().reservation_window(reservation, index.now()).end <= index.now()
         {
@@ -266,12 +266,9 @@ impl<'a> Admission<'a> {
         }
         Ok(())
     }
-}
 
-impl<'a> Queues<'a> {
-    pub(crate) fn nodes_in_queue(self, queue: usize) -> impl Iterator<Item = NodeId> + 'a {
-        let rules = self.tables.rules();
-        self.tables.durable.nodes.keys().copied().filter(move |node| rules.queue_has_node(queue, *node))
+    pub(crate) fn nodes_in_queue(&self, queue: usize) -> impl Iterator<Item = NodeId> {
+        self.durable.nodes.keys().copied().filter(move |node| self.queue_has_node(queue, *node))
     }
 }
 
@@ -331,7 +328,7 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     if request.allocation.is_none() || has_allocation {
         multi_queue::retain_admitting_queues(tables, job, |tables, job| {
             admit_to_named_queue(tables, job)?;
-            tables.admission().check_job_fits(job)
+            tables.check_job_fits(job)
         })?;
     }
     admit_to_named_queue(tables, job)
@@ -341,7 +338,7 @@ pub(super) fn admit_job(tables: &mut Tables, job: &mut JobSubmission) -> Result<
 fn is_awaited_merge(tables: &Tables, job: &JobSubmission) -> bool {
     let Some(rest) = job.key.strip_prefix(dc_model::notify::MERGE_KEY_PREFIX) else { return false };
     let id = JobId(u32::from_le_bytes([rest[0], rest[1], rest[2], rest[3]]).into());
-    matches!(tables.jobs().get(id), Some(view) if view.uid() == job.uid && view.waits_for_merge() && view.merge_key() == job.key)
+    matches!(tables.job(id), Some(view) if view.uid() == job.uid && view.waits_for_merge() && view.merge_key() == job.key)
 }
 
 /// Admits a job to the one queue that its scheduling info names.
@@ -349,26 +346,25 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     let request = &mut *job.resource_request;
     let outer = if request.own_allocation.is_none() { request.allocation } else { None };
     if let Some(outer) = outer {
-        tables.admission().inherit_allocation_policy(outer, request)?;
+        tables.inherit_allocation_policy(outer, request)?;
     } else {
-        tables.admission().apply_queue_policy(job.uid, request, &job.decoded.spec().options)?;
+        tables.apply_queue_policy(job.uid, request, &job.decoded.spec().options)?;
     }
     let subqueue = tables.queue_index.ensure_subqueue(job.uid, request);
     let index = &tables.queue_index;
-    let admission = tables.admission();
     let subqueue = index.subqueue(subqueue);
     request.scheduling.submitted = index.now();
-    admission.fill_job_size(job, subqueue.queue);
+    tables.fill_job_size(job, subqueue.queue);
     let others =
         job.resource_request.policy().queues.iter().filter_map(|name| index.policy().find_queue(name));
     let queues = others.chain([subqueue.queue]);
-    if let Some(ranks) = queues.filter_map(|queue| admission.ranks_within_memory_max(job, queue)).min() {
+    if let Some(ranks) = queues.filter_map(|queue| tables.ranks_within_memory_max(job, queue)).min() {
         job.resource_request.nodes.ranks_per_node = ranks;
-        if let Err(why) = admission.check_job_fits(job) {
+        if let Err(why) = tables.check_job_fits(job) {
             return Err(format!("its queue's memory_max acts as --ntasks-per-node={ranks}, and {why}"));
         }
     }
-    let mut demand = admission.demand_on_limits(job, subqueue.queue);
+    let mut demand = tables.demand_on_limits(job, subqueue.queue);
     // Jobs that fill a limit on submissions would otherwise wait for their merges in vain.
     if demand.queued.subtasks == 1 && is_awaited_merge(tables, job) {
         demand.queued = QueuedAmounts { bytes: demand.queued.bytes, ..QueuedAmounts::default() };
@@ -376,14 +372,14 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     if outer.is_some() {
         return index.check_limits(&subqueue.rules.step_limits, &demand);
     }
-    admission.check_queue_accepts_jobs(subqueue.queue)?;
+    tables.check_queue_accepts_jobs(subqueue.queue)?;
     let of_rank = Some(&job.decoded.spec().options.resources);
     let needs_gpus = || demand.at_start.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
     if let Some(budget) = index.exhausted_budget(subqueue, needs_gpus) {
         return Err(format!("{}: ask an operator for more, or choose another account with -A", budget.text));
     }
     index.check_limits(&subqueue.rules.limits, &demand)?;
-    admission.check_nodes_within_limits(job, &subqueue.rules.limits)
+    tables.check_nodes_within_limits(job, &subqueue.rules.limits)
 }
 
 impl Cluster {
@@ -391,15 +387,14 @@ impl Cluster {
     /// after a line that describes its shape if it has one.
     pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, Refusal> {
         admit_job(&mut self.tables, &mut job)?;
-        let admission = self.tables.admission();
-        admission.check_job_fits(&job)?;
+        self.tables.check_job_fits(&job)?;
         let request = &mut *job.resource_request;
-        let warning = admission.time_limit_warning(request);
+        let warning = self.tables.time_limit_warning(request);
         let Some(shape) = &mut request.shape else { return Ok(warning) };
         Arc::make_mut(shape).has_task_allocations = true;
         let queue = self.tables.queue_index.policy().find_queue(&request.scheduling.queue).unwrap_or(0);
-        let Some(demand) = admission.submitted_demand(request, queue) else { return Ok(None) };
-        let nodes = admission.expected_shape(request, &demand, queue);
+        let Some(demand) = self.tables.submitted_demand(request, queue) else { return Ok(None) };
+        let nodes = self.tables.expected_shape(request, &demand, queue);
         let description = describe_shape(&nodes, demand.request.is_exclusive);
         Ok(Some(format!("{description}\n{}", warning.unwrap_or_default())))
     }

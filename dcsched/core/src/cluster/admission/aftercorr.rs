@@ -5,7 +5,7 @@
 use super::dependencies::{DependencyTracker, has_no_pending_task};
 use super::epilog_waits::{DueEpilog, due_epilog};
 use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, Jobs, RunId, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, RunId, Tables};
 use dc_job::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
 use dc_model::cluster::{After, ClusterRecord, When};
 use dc_model::job::Array;
@@ -72,8 +72,7 @@ impl AftercorrTarget<'_> {
 impl DependencyTracker {
     /// Queues a check of a job's `aftercorr` dependencies after it was submitted, changed or recovered.
     pub(crate) fn track_aftercorr(&mut self, tables: &Tables, id: JobId) {
-        let jobs = tables.jobs();
-        if has_aftercorr_dependency(jobs, id) || has_blocked_tasks(jobs, id) {
+        if has_aftercorr_dependency(tables, id) || has_blocked_tasks(tables, id) {
             self.aftercorr.to_check.insert((id, None));
         }
     }
@@ -83,7 +82,7 @@ impl DependencyTracker {
         if let Record::GivenUp { subtask, .. }
         | Record::Requeued { subtask }
         | Record::AttemptFailed { subtask, retry: true, .. } = record
-            && let Some(array) = tables.jobs().decoded_array(other)
+            && let Some(array) = tables.decoded_array(other)
         {
             // The task is pending again, so the delays that count from its start begin anew.
             self.notify_dependents_of_task(other, array.index(*subtask));
@@ -95,7 +94,7 @@ impl DependencyTracker {
         else {
             return;
         };
-        let Some(array) = tables.jobs().decoded_array(other) else { return };
+        let Some(array) = tables.decoded_array(other) else { return };
         let Some(index) = array.index(*subtask) else { return };
         if !matches!(record, Record::Done { .. })
             && let Some(live) = tables.jobs.live_mut(other)
@@ -109,7 +108,7 @@ impl DependencyTracker {
             }
         }
         self.notify_dependents_of_task(other, Some(index));
-        if has_no_pending_task(tables.jobs(), other) {
+        if has_no_pending_task(tables, other) {
             self.notify_dependents_of_task(other, None);
         }
     }
@@ -129,11 +128,11 @@ impl DependencyTracker {
         if tables.occupancies.is_empty() && tables.nodes.have_all_reported() {
             return;
         }
-        let Some(array) = tables.jobs().decoded_array(id) else { return };
+        let Some(array) = tables.decoded_array(id) else { return };
         for subtask in std::mem::take(&mut tasks.running) {
             let index = array.index(subtask);
             let mut must_wait = false;
-            for after in aftercorr_dependencies(tables.jobs(), id) {
+            for after in aftercorr_dependencies(tables, id) {
                 let counterpart = RunId::new(after.job, index);
                 match due_epilog(tables, counterpart) {
                     None => continue,
@@ -156,11 +155,11 @@ impl DependencyTracker {
     /// Watches the jobs whose tasks an array waits for. The wait for a job that has failed is not over, because the
     /// tasks of both may be requeued.
     fn watch_aftercorr_targets(&mut self, effects: &mut Effects<'_>, id: JobId) {
-        let dependencies: Vec<After> = aftercorr_dependencies(effects.jobs(), id).collect();
+        let dependencies: Vec<After> = aftercorr_dependencies(effects, id).collect();
         for after in dependencies {
-            if effects.jobs().is_unfinished(after.job) {
+            if effects.is_unfinished(after.job) {
                 self.aftercorr.dependents.entry(after.job).or_default().insert(id);
-            } else if !has_failed(effects.jobs(), after.job) && !stays_for_forgotten_job(effects.jobs(), id) {
+            } else if !has_failed(effects, after.job) && !stays_for_forgotten_job(effects, id) {
                 let ended = RunId::of_job(after.job);
                 match due_epilog(effects, ended) {
                     Some(_) => self.epilog_waits.add(ended, RunId::of_job(id)),
@@ -171,32 +170,32 @@ impl DependencyTracker {
     }
 }
 
-pub(crate) fn has_aftercorr_dependency(jobs: Jobs<'_>, id: JobId) -> bool {
-    aftercorr_dependencies(jobs, id).next().is_some()
+pub(crate) fn has_aftercorr_dependency(tables: &Tables, id: JobId) -> bool {
+    aftercorr_dependencies(tables, id).next().is_some()
 }
 
-fn has_failed(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.get(id), Some(view) if view.status() != Some(exit::OK))
+fn has_failed(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.job(id), Some(view) if view.status() != Some(exit::OK))
 }
 
 /// Whether a job's tasks stay pending where a failed dependency would cancel them: `--kill-on-invalid-dep=no`.
-fn stays(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.durable.jobs.get(&id), Some(entry) if entry.resource_request.waits.stays)
+fn stays(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.jobs.get(id), Some(entry) if entry.resource_request.waits.stays)
 }
 
 /// Whether a job's tasks may have stayed for a failure of which nothing is known any more. None of them may start.
-fn stays_for_forgotten_job(jobs: Jobs<'_>, id: JobId) -> bool {
-    stays(jobs, id) && forgotten_counterpart(jobs, id).is_some()
+fn stays_for_forgotten_job(tables: &Tables, id: JobId) -> bool {
+    stays(tables, id) && forgotten_counterpart(tables, id).is_some()
 }
 
 /// Whether the blocked tasks of an array have stayed, and wait only for jobs that have ended.
-pub(crate) fn is_never_satisfied(jobs: Jobs<'_>, id: JobId) -> bool {
-    stays(jobs, id) && aftercorr_dependencies(jobs, id).all(|after| !jobs.is_unfinished(after.job))
+pub(crate) fn is_never_satisfied(tables: &Tables, id: JobId) -> bool {
+    stays(tables, id) && aftercorr_dependencies(tables, id).all(|after| !tables.is_unfinished(after.job))
 }
 
 /// The jobs that a job names with `aftercorr`.
-fn aftercorr_dependencies(jobs: Jobs<'_>, id: JobId) -> impl Iterator<Item = After> {
-    let dependencies: &[After] = match jobs.durable.jobs.get(&id) {
+fn aftercorr_dependencies(tables: &Tables, id: JobId) -> impl Iterator<Item = After> {
+    let dependencies: &[After] = match tables.jobs.get(id) {
         Some(entry) => &entry.resource_request.waits.after,
         None => &[],
     };
@@ -205,38 +204,38 @@ fn aftercorr_dependencies(jobs: Jobs<'_>, id: JobId) -> impl Iterator<Item = Aft
 
 /// A forgotten job that this one names with `aftercorr`. Its success would have ended the dependency, and nothing tells
 /// which of its tasks have failed.
-pub(crate) fn forgotten_counterpart(jobs: Jobs<'_>, id: JobId) -> Option<JobId> {
-    let mut others = aftercorr_dependencies(jobs, id).map(|after| after.job);
-    others.find(|other| jobs.jobs.live(*other).is_none())
+pub(crate) fn forgotten_counterpart(tables: &Tables, id: JobId) -> Option<JobId> {
+    let mut others = aftercorr_dependencies(tables, id).map(|after| after.job);
+    others.find(|other| tables.jobs.live(*other).is_none())
 }
 
 /// Returns a job's array if its tasks can wait one by one for an `aftercorr` dependency. An array with an
 /// allocation cannot: it would hold nodes that the other array needs.
-fn independent_array_tasks(jobs: Jobs<'_>, id: JobId) -> Option<&Array> {
-    let spec = jobs.decoded_job(id)?.spec();
+fn independent_array_tasks(tables: &Tables, id: JobId) -> Option<&Array> {
+    let spec = tables.decoded_job(id)?.spec();
     let array = spec.options.array.as_ref()?;
-    if spec.is_gang() || jobs.allocation_of(id).is_some() {
+    if spec.is_gang() || tables.allocation_of(id).is_some() {
         return None;
     }
     Some(array)
 }
 
 /// Whether this dependency holds back single tasks instead of the job.
-pub(super) fn is_per_task_dependency(jobs: Jobs<'_>, id: JobId, after: &After) -> bool {
-    after.when == When::AfterCorr && independent_array_tasks(jobs, id).is_some()
+pub(super) fn is_per_task_dependency(tables: &Tables, id: JobId, after: &After) -> bool {
+    after.when == When::AfterCorr && independent_array_tasks(tables, id).is_some()
 }
 
-fn has_blocked_tasks(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.decoded_job(id), Some(job) if job.has_blocked_subtasks())
+fn has_blocked_tasks(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.decoded_job(id), Some(job) if job.has_blocked_subtasks())
 }
 
 /// Sorts an array's task with this index, or all its tasks, into those that run, wait and are cancelled.
-fn tasks_by_verdict(jobs: Jobs<'_>, id: JobId, index: Option<u32>) -> Option<TasksByVerdict> {
-    let array = independent_array_tasks(jobs, id)?;
+fn tasks_by_verdict(tables: &Tables, id: JobId, index: Option<u32>) -> Option<TasksByVerdict> {
+    let array = independent_array_tasks(tables, id)?;
     let targets: Vec<_> =
-        aftercorr_dependencies(jobs, id).map(|after| aftercorr_target(jobs, after.job)).collect();
-    let is_undecidable = stays_for_forgotten_job(jobs, id);
-    let stays = stays(jobs, id);
+        aftercorr_dependencies(tables, id).map(|after| aftercorr_target(tables, after.job)).collect();
+    let is_undecidable = stays_for_forgotten_job(tables, id);
+    let stays = stays(tables, id);
     let mut tasks = TasksByVerdict::default();
     let mut add = |index| {
         let verdict = targets.iter().map(|target| target.verdict_for_task(index)).max();
@@ -254,13 +253,13 @@ fn tasks_by_verdict(jobs: Jobs<'_>, id: JobId, index: Option<u32>) -> Option<Tas
         None => array.indices().for_each(add),
     }
     // A task that has begun is not called back if its counterpart is requeued and fails.
-    let states = &jobs.decoded_job(id)?.durable().subtasks;
+    let states = &tables.decoded_job(id)?.durable().subtasks;
     tasks.cancelled.retain(|subtask| states[subtask.index()].phase != SubtaskPhase::Computing);
     Some(tasks)
 }
 
-pub(super) fn aftercorr_target(jobs: Jobs<'_>, id: JobId) -> AftercorrTarget<'_> {
-    match jobs.jobs.live(id) {
+pub(super) fn aftercorr_target(tables: &Tables, id: JobId) -> AftercorrTarget<'_> {
+    match tables.jobs.live(id) {
         Some(live) if live.ended_at.is_none() => {
             AftercorrTarget { tasks: unfinished_tasks(live), default_verdict: AftercorrVerdict::Waits }
         }
@@ -268,7 +267,7 @@ pub(super) fn aftercorr_target(jobs: Jobs<'_>, id: JobId) -> AftercorrTarget<'_>
             AftercorrTarget { tasks: None, default_verdict: AftercorrVerdict::Runs }
         }
         Some(live) => AftercorrTarget {
-            tasks: archived_tasks(jobs, id, live),
+            tasks: archived_tasks(tables, id, live),
             default_verdict: AftercorrVerdict::Cancelled,
         },
         // The job is forgotten. If it had failed, the tasks that waited for it were cancelled when it ended.
@@ -282,9 +281,9 @@ fn unfinished_tasks(live: &LiveJob) -> Option<ArrayTasks<'_>> {
     Some((Cow::Borrowed(array), Cow::Borrowed(job.durable())))
 }
 
-fn archived_tasks(jobs: Jobs<'_>, id: JobId, live: &LiveJob) -> Option<ArrayTasks<'static>> {
-    let entry = jobs.require_entry(id)?;
-    let decode_spec = jobs.jobs.spec_decoder()?;
+fn archived_tasks(tables: &Tables, id: JobId, live: &LiveJob) -> Option<ArrayTasks<'static>> {
+    let entry = &tables.jobs[id];
+    let decode_spec = tables.jobs.spec_decoder()?;
     let array = decode_spec(&entry.resource_request, &entry.record.bytes())?.options.array?;
     let state = live.archived.as_ref()?.decode().ok()?;
     Some((Cow::Owned(array), Cow::Owned(state)))
@@ -292,9 +291,8 @@ fn archived_tasks(jobs: Jobs<'_>, id: JobId, live: &LiveJob) -> Option<ArrayTask
 
 /// The pending reason of an array whose tasks are blocked by `aftercorr`.
 pub(crate) fn aftercorr_wait_text(tables: &Tables, id: JobId) -> Option<String> {
-    let jobs = tables.jobs();
-    let after = aftercorr_dependencies(jobs, id).next()?;
-    if !has_blocked_tasks(jobs, id) {
+    let after = aftercorr_dependencies(tables, id).next()?;
+    if !has_blocked_tasks(tables, id) {
         return None;
     }
     Some(format!("waits for tasks of job {} ({after})", after.job))
@@ -305,7 +303,7 @@ impl Cluster {
     pub(crate) fn resolve_aftercorr(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((id, index)) = self.dependencies.next_tasks_to_check() {
             self.ensure_job_decoded(now, id, out);
-            let Some(mut tasks) = tasks_by_verdict(self.tables.jobs(), id, index) else { continue };
+            let Some(mut tasks) = tasks_by_verdict(&self.tables, id, index) else { continue };
             self.dependencies.wait_for_epilogs(&self.tables, id, &mut tasks);
             let events = [
                 JobEvent::Block { subtasks: tasks.running, is_blocked: false },

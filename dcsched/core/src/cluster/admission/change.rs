@@ -6,7 +6,7 @@ use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::control::{held_tasks, tasks};
 use crate::cluster::jobs::ended_requeue;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{Admission, Cluster, ClusterAction, JobId, JobKind, Jobs, Refusal, Target};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Refusal, Tables, Target};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::control::TaskChange;
 use dc_model::cluster::{Change, ClusterRecord, Hold};
@@ -18,21 +18,21 @@ pub type RenameJobFn = fn(&[u8], &str) -> Option<Vec<u8>>;
 
 /// Whether a batch script is being stopped only because of its time limit. It can still be requeued, as its trap of
 /// SIGTERM may do.
-fn is_script_at_time_limit(jobs: Jobs<'_>, id: JobId) -> bool {
-    let Some(view) = jobs.get(id) else { return false };
-    let is_cancelled = matches!(jobs.jobs.live(id), Some(live) if live.faults().is_cancelled_late);
+fn is_script_at_time_limit(tables: &Tables, id: JobId) -> bool {
+    let Some(view) = tables.job(id) else { return false };
+    let is_cancelled = matches!(tables.jobs.live(id), Some(live) if live.faults().is_cancelled_late);
     view.kind() == JobKind::Script
         && view.phase() == JobPhase::Stopping(StopReason::TimeLimit)
         && !is_cancelled
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job is running: it has had cores since it was last queued.
     #[must_use]
-    pub fn is_job_running(self, id: JobId) -> bool {
+    pub fn is_job_running(&self, id: JobId) -> bool {
         let mut has_started =
             matches!(self.durable.allocations.get(&id), Some(held) if held.started_at.is_some());
-        if !has_started && let Some(view) = self.get(id) {
+        if !has_started && let Some(view) = self.job(id) {
             let (cores, _) = view.cores_and_nodes();
             has_started = view.first_launch().is_some() || cores > 0;
         }
@@ -42,7 +42,7 @@ impl Jobs<'_> {
     /// Returns the running tasks of an array job among these indices, also on nodes that have not reported since a
     /// restart.
     #[must_use]
-    pub fn running_tasks(self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
+    pub fn running_tasks(&self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
         let Some(job) = self.decoded_job(id) else { return Vec::new() };
         let is_prelaunched =
             |subtask| matches!(job.running(subtask), Some(running) if running.predecessor.is_some());
@@ -52,19 +52,16 @@ impl Jobs<'_> {
     }
 
     /// Whether a job is being stopped in order to be requeued.
-    pub(crate) fn is_being_requeued(self, id: JobId) -> bool {
-        matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.waits.is_requeued)
+    pub(crate) fn is_being_requeued(&self, id: JobId) -> bool {
+        matches!(self.jobs.get(id), Some(entry) if entry.resource_request.waits.is_requeued)
     }
-}
 
-impl Admission<'_> {
     /// Checks that a job can be held, released, updated or requeued as `change` asks.
-    pub fn check_change(self, id: JobId, change: &Change) -> Result<(), Refusal> {
-        let jobs = self.tables.jobs();
-        let Some(view) = jobs.get(id) else {
+    pub fn check_change(&self, id: JobId, change: &Change) -> Result<(), Refusal> {
+        let Some(view) = self.job(id) else {
             return Err(format!("there is no job {id}").into());
         };
-        if !jobs.is_unfinished(id) {
+        if !self.is_unfinished(id) {
             let requeue =
                 Change { requeue: true, held: change.held, tasks: change.tasks.clone(), ..Change::default() };
             if *change == requeue {
@@ -72,7 +69,7 @@ impl Admission<'_> {
             }
             return Err(format!("job {id} has ended, and cannot be changed: submit it again").into());
         }
-        let is_late_requeue = change.requeue && is_script_at_time_limit(jobs, id);
+        let is_late_requeue = change.requeue && is_script_at_time_limit(self, id);
         if !matches!(view.phase(), JobPhase::New | JobPhase::Running) && !is_late_requeue {
             return Err(format!("job {id} is ending, and cannot be changed any more").into());
         }
@@ -88,7 +85,7 @@ impl Admission<'_> {
         if change.size.is_some() {
             self.check_size_change(id)?;
         }
-        let is_running = jobs.is_job_running(id);
+        let is_running = self.is_job_running(id);
         if change.top_rank.is_some() && is_running && view.kind() != JobKind::Array {
             return Err(format!("job {id} is running, and only a waiting job can be put on top").into());
         }
@@ -128,16 +125,15 @@ impl Admission<'_> {
         }
     }
 
-    fn is_idle_array(self, id: JobId) -> bool {
-        let Some(view) = self.tables.jobs().get(id) else { return false };
+    fn is_idle_array(&self, id: JobId) -> bool {
+        let Some(view) = self.job(id) else { return false };
         matches!(view.job(), Some(job) if view.kind() == JobKind::Array && job.is_idle())
     }
 
     /// Whether this change can only be made to a job that waits.
-    fn needs_waiting_job(self, id: JobId, change: &Change) -> bool {
-        let jobs = self.tables.jobs();
+    fn needs_waiting_job(&self, id: JobId, change: &Change) -> bool {
         // A restore from backup holds running jobs of any kind.
-        let may_hold = jobs.is_script(id) || jobs.is_held_back(id);
+        let may_hold = self.is_script(id) || self.is_held_back(id);
         if change.held.is_some() && !may_hold {
             return true;
         }
@@ -149,15 +145,15 @@ impl Admission<'_> {
             return true;
         }
         // An array that has begun may lose its dependencies, which frees the tasks that `aftercorr` blocks.
-        let frees_tasks = jobs.kind(id) == Some(JobKind::Array)
+        let frees_tasks = self.job_kind(id) == Some(JobKind::Array)
             && matches!(&change.others, Some(others) if others.after.is_empty() && !others.is_singleton);
         change.begin_ns.is_some() || change.others.is_some() && !frees_tasks || change.name.is_some()
     }
 
-    fn check_throttle_change(self, id: JobId, change: &Change, ranks_max: u32) -> Result<(), Refusal> {
+    fn check_throttle_change(&self, id: JobId, change: &Change, ranks_max: u32) -> Result<(), Refusal> {
         self.rank_limit(id, ranks_max)?;
         if change.tasks.is_some()
-            && let Some(spec) = self.tables.jobs().spec_of(id)
+            && let Some(spec) = self.spec_of(id)
             && spec.options.array.is_some()
         {
             return Err(format!("a throttle is that of the whole array: name it, as {id}").into());
@@ -171,8 +167,7 @@ impl Admission<'_> {
         Ok(())
     }
 
-    fn check_task_change(self, id: JobId, change: &Change, tasks: &Array) -> Result<(), Refusal> {
-        let jobs = self.tables.jobs();
+    fn check_task_change(&self, id: JobId, change: &Change, tasks: &Array) -> Result<(), Refusal> {
         let Change { requeue, held, task_time_s, .. } = *change;
         let allowed = Change { requeue, held, task_time_s, tasks: Some(tasks.clone()), ..Change::default() };
         if *change != allowed {
@@ -181,15 +176,15 @@ impl Admission<'_> {
             ).into());
         }
         if requeue {
-            let ended = jobs.ended_runs(id, Some(tasks));
-            if ended.is_empty() && jobs.running_tasks(id, tasks).is_empty() {
+            let ended = self.ended_runs(id, Some(tasks));
+            if ended.is_empty() && self.running_tasks(id, tasks).is_empty() {
                 return Err(format!(
                     "no such task of job {id} runs or has ended, and one that is being stopped must end first: dcqueue -s {id} lists them"
                 )
                 .into());
             }
             self.check_ended_runs_can_begin(id, &ended)?;
-        } else if jobs.unfinished_tasks(id, Some(tasks)).is_empty() {
+        } else if self.unfinished_tasks(id, Some(tasks)).is_empty() {
             return Err(format!("no such task of job {id} waits or runs: dcqueue -s {id} lists them").into());
         }
         if let Some(seconds) = task_time_s {
@@ -215,14 +210,14 @@ impl Cluster {
         mut change: Box<Change>,
         out: &mut Vec<ClusterAction>,
     ) {
-        if self.tables.admission().check_change(id, &change).is_err() {
+        if self.tables.check_change(id, &change).is_err() {
             return;
         }
         if let Some(ranks_max) = change.ranks_max {
-            change.ranks_max = self.tables.admission().rank_limit(id, ranks_max).ok();
+            change.ranks_max = self.tables.rank_limit(id, ranks_max).ok();
             let mut subtasks = Vec::new();
             if let Some(released) = change.tasks.take()
-                && let Some(job) = self.tables.jobs().decoded_job(id)
+                && let Some(job) = self.tables.decoded_job(id)
             {
                 let count = job.spec().needs.len();
                 let named = released.indices().take(count).map(SubtaskId);
@@ -231,11 +226,8 @@ impl Cluster {
             self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
-        let ended = if change.requeue {
-            self.tables.jobs().ended_runs(id, change.tasks.as_ref())
-        } else {
-            Vec::new()
-        };
+        let ended =
+            if change.requeue { self.tables.ended_runs(id, change.tasks.as_ref()) } else { Vec::new() };
         if !ended.is_empty() {
             let requests = ended_requeue::requeue_ended_runs(&mut self.tables, id, ended);
             self.perform(now, requests, out);
@@ -247,20 +239,19 @@ impl Cluster {
         }
         if let Some(tasks) = &change.tasks {
             if let Some(seconds) = change.task_time_s {
-                let subtasks = self.tables.jobs().unfinished_tasks(id, Some(tasks));
+                let subtasks = self.tables.unfinished_tasks(id, Some(tasks));
                 tasks::change_tasks(&mut self.tables, id, subtasks, TaskChange::TimeLimit { seconds }, out);
             }
             if let Some(held) = change.held {
                 let requests = held_tasks::set_task_holds(&mut self.tables, id, tasks, held, out);
                 self.perform(now, requests, out);
             }
-            let subtasks =
-                if change.requeue { self.tables.jobs().running_tasks(id, tasks) } else { Vec::new() };
+            let subtasks = if change.requeue { self.tables.running_tasks(id, tasks) } else { Vec::new() };
             tasks::change_tasks(&mut self.tables, id, subtasks.clone(), TaskChange::Requeued, out);
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
         if change.top_rank.is_some() {
-            self.tables.queues().complete_move_to_top(id, &mut change);
+            self.tables.complete_move_to_top(id, &mut change);
         }
         if transfer::transfer_job(&mut self.tables, id, &mut change, out).is_ok() {
             if change.held == Some(Hold::No) {
@@ -291,7 +282,7 @@ impl Cluster {
             self.tables.pass.request_pass();
         }
         let is_resized = change.size.is_some();
-        let had_plain_tasks = self.tables.jobs().is_array_of_subtasks(id);
+        let had_plain_tasks = self.tables.is_array_of_subtasks(id);
         self.tables.commit_record(ClusterRecord::Changed { job: id, change }, out);
         if is_resized {
             self.tables.pass.drop_backfill_reservations(id);
@@ -308,7 +299,7 @@ impl Cluster {
 
     /// Lets a decoded job act on its changed rules, such as a hold.
     pub(crate) fn refresh_job_rules(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        if self.tables.jobs().decoded_job(id).is_some() {
+        if self.tables.decoded_job(id).is_some() {
             self.step_job_with_events(now, id, [], out);
         }
     }
@@ -317,20 +308,20 @@ impl Cluster {
     /// its cores are free then.
     pub(super) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
         self.ensure_job_decoded(now, id, out);
-        let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
-        let Some(live) = self.tables.jobs.require_live(id) else { return false };
+        let inside: Vec<JobId> = self.tables.inner_jobs(id).collect();
+        let live = &self.tables.jobs[id].live;
         let Some(job) = &live.job else { return false };
-        let takes_back_stop = !job.is_paused() && is_script_at_time_limit(self.tables.jobs(), id);
+        let takes_back_stop = !job.is_paused() && is_script_at_time_limit(&self.tables, id);
         if job.durable().phase != JobPhase::Running && !takes_back_stop {
             return false;
         }
         if !job.is_paused() {
-            if takes_back_stop && let Some(live) = self.tables.jobs.require_live_mut(id) {
-                live.faults_mut().failure_reason.clear();
+            if takes_back_stop {
+                self.tables.jobs[id].live.faults_mut().failure_reason.clear();
             }
             self.end_suspension(now, Target::whole(id), out);
             self.step_job(now, id, JobEvent::Paused(true), out);
-            let spares_steps = self.tables.jobs().stops_its_own_steps(id);
+            let spares_steps = self.tables.stops_its_own_steps(id);
             for job in inside.into_iter().filter(|_| !spares_steps) {
                 self.stop_job(now, job, STOPPED_BY_SIGTERM, format!("its script {id} was requeued"), out);
             }

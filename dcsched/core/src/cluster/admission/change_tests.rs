@@ -31,7 +31,7 @@ fn change(world: &mut TestCluster, job: JobId, verb: &str) -> bool {
         "requeue" => Change { requeue: true, ..Change::default() },
         other => panic!("a change {other}"),
     };
-    let is_accepted = world.cluster.admission().check_change(job, &change).is_ok();
+    let is_accepted = world.cluster.tables().check_change(job, &change).is_ok();
     world.step(ClusterEvent::Change { job, change: Box::new(change) });
     world.sync();
     is_accepted
@@ -39,8 +39,8 @@ fn change(world: &mut TestCluster, job: JobId, verb: &str) -> bool {
 
 fn job_state(world: &TestCluster, job: JobId) -> &'static str {
     match () {
-        () if world.cluster.jobs().get(job).unwrap().status().is_some() => "ended",
-        () if world.cluster.jobs().is_being_requeued(job) => "requeuing",
+        () if world.cluster.tables().job(job).unwrap().status().is_some() => "ended",
+        () if world.cluster.tables().is_being_requeued(job) => "requeuing",
         () if !world.nodes_of(job).is_empty() => "running",
         () if world.cluster.status().pending_reason_text(job).starts_with("held") => "held",
         () => "waiting",
@@ -94,7 +94,7 @@ fn holding_a_running_script_neither_stops_nor_reruns_it() {
             assert!(change(&mut world, job, "release"));
         }
         world.end_attempt(job, 0, Outcome::Exited(0));
-        assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(0));
+        assert_eq!(world.cluster.tables().job(job).unwrap().status(), Some(0));
     }
 }
 
@@ -122,7 +122,7 @@ fn a_script_can_be_requeued_at_its_time_limit() {
         assert_eq!(job_state(&world, job), "running");
         world.wait(4 * SECOND);
         world.end_attempt(job, 0, Outcome::Exited(0));
-        assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(0));
+        assert_eq!(world.cluster.tables().job(job).unwrap().status(), Some(0));
     }
 }
 
@@ -155,7 +155,7 @@ fn deferred_job_starts_on_time_with_updated_limit() {
         assert_eq!(job_state(&world, job), "running");
         world.wait(5 * SECOND);
         world.end_by_ordered_stop(job, 0);
-        assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(124));
+        assert_eq!(world.cluster.tables().job(job).unwrap().status(), Some(124));
     }
 }
 
@@ -226,7 +226,7 @@ fn cancelled_tasks_never_run_again() {
         }
         world.end_attempt(job, 7, Outcome::Exited(0));
         assert_eq!(
-            (world.nodes_of(job), world.cluster.jobs().get(job).unwrap().status()),
+            (world.nodes_of(job), world.cluster.tables().job(job).unwrap().status()),
             (vec![], Some(143)),
             "{then}"
         );

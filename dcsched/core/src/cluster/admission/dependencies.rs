@@ -9,7 +9,7 @@ use super::aftercorr::AftercorrTracker;
 use super::epilog_waits::{DueEpilog, EpilogWaits, due_epilog};
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, Jobs, RunId, Tables};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, RunId, Tables};
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
@@ -80,10 +80,10 @@ impl DependencyTracker {
             self.jobs_by_name.insert(key);
         }
         self.track_aftercorr(tables, id);
-        if !tables.jobs().is_held_back(id) {
+        if !tables.is_held_back(id) {
             return;
         }
-        let Some(entry) = tables.jobs().require_entry(id) else { return };
+        let entry = &tables.jobs[id];
         let waits = &entry.resource_request.waits;
         for after in &waits.after {
             self.dependents.entry(after.job).or_default().insert(id);
@@ -99,7 +99,7 @@ impl DependencyTracker {
 
     /// Queues a check of a held-back job, because something has changed that it may wait for.
     pub(crate) fn recheck_held_job(&mut self, tables: &Tables, id: JobId) {
-        if tables.jobs().is_held_back(id) {
+        if tables.is_held_back(id) {
             self.to_check.insert(id);
         }
     }
@@ -138,7 +138,7 @@ impl DependencyTracker {
     pub(super) fn end_waits_for_epilogs(&mut self, effects: &mut Effects<'_>, ended: JobId) {
         let waiters: Vec<JobId> = self.epilog_waits.of_job(ended).map(|(_, waiter)| waiter.job).collect();
         for id in waiters {
-            let Some(entry) = effects.durable.jobs.get(&id).filter(|entry| entry.end.is_none()) else {
+            let Some(entry) = effects.jobs.get(id).filter(|entry| entry.end.is_none()) else {
                 continue;
             };
             for after in entry.resource_request.waits.after.clone() {
@@ -178,7 +178,7 @@ impl DependencyTracker {
     /// The user and job name by which `singleton` dependencies compare a job; `None` for a job in another job's
     /// allocation.
     fn singleton_key(&self, tables: &Tables, id: JobId) -> Option<SingletonKey> {
-        let entry = tables.durable.jobs.get(&id)?;
+        let entry = tables.jobs.get(id)?;
         if entry.resource_request.allocation.is_some() {
             return None;
         }
@@ -222,7 +222,7 @@ impl DependencyTracker {
 
     /// Queues checks of the jobs whose start time has come.
     fn queue_due_jobs(&mut self, tables: &Tables, now: Tick) {
-        let checked_at = tables.jobs().confirmed_time(now);
+        let checked_at = tables.confirmed_time(now);
         self.checked_at = checked_at;
         while let Some(&(due, id)) = self.start_times.first()
             && due <= checked_at
@@ -235,7 +235,7 @@ impl DependencyTracker {
     fn next_job_to_check(&mut self, tables: &Tables) -> Option<JobId> {
         loop {
             let id = self.to_check.pop_first()?;
-            if tables.jobs().is_held_back(id) && tables.jobs().is_unfinished(id) {
+            if tables.is_held_back(id) && tables.is_unfinished(id) {
                 return Some(id);
             }
         }
@@ -243,7 +243,7 @@ impl DependencyTracker {
 
     /// Records the dependencies of a job that are met, and sets the timers of those with a delay.
     fn record_met_dependencies(&mut self, effects: &mut Effects<'_>, id: JobId) {
-        let Some(entry) = effects.jobs().require_entry(id) else { return };
+        let entry = &effects.jobs[id];
         let waits = entry.resource_request.waits.clone();
         let is_over = waits.is_any && waits.is_singleton && self.job_before_singleton(effects, id).is_none();
         for after in waits.after {
@@ -271,7 +271,7 @@ impl DependencyTracker {
 
     /// Why the dependencies of a job can never be met.
     pub(crate) fn unsatisfiable_dependency(&self, tables: &Tables, id: JobId) -> Option<String> {
-        let waits = &tables.durable.jobs.get(&id)?.resource_request.waits;
+        let waits = &tables.jobs.get(id)?.resource_request.waits;
         if waits.is_any && waits.is_singleton {
             return None;
         }
@@ -293,7 +293,7 @@ impl DependencyTracker {
             When::After => return self.status_after_start(started_at, after),
             _ if !has_ended => return DependencyStatus::NotYet,
             // A failure cancels single tasks, and not their array.
-            _ if status != Some(exit::OK) && aftercorr::is_per_task_dependency(tables.jobs(), id, &after) => {
+            _ if status != Some(exit::OK) && aftercorr::is_per_task_dependency(tables, id, &after) => {
                 return DependencyStatus::NotYet;
             }
             When::AfterAny => true,
@@ -329,8 +329,7 @@ impl DependencyTracker {
 
     /// Returns how far the job or task that `id` waits for has got.
     fn dependency_progress(&self, tables: &Tables, id: JobId, after: After) -> Progress {
-        let jobs = tables.jobs();
-        let Some(view) = jobs.get(after.job) else {
+        let Some(view) = tables.job(after.job) else {
             // The job has ended and is forgotten.
             return Progress { started_at: Some(0), has_ended: true, status: None };
         };
@@ -342,10 +341,10 @@ impl DependencyTracker {
             None => ended_at.unwrap_or(self.checked_at),
         };
         let mut progress = match after.task {
-            Some(index) => task_progress(jobs, after.job, index, latest_start, of_job),
+            Some(index) => task_progress(tables, after.job, index, latest_start, of_job),
             None if !is_array(tables, after.job) => Progress { started_at: view.first_launch(), ..of_job },
             // As in Slurm, an array has started when none of its tasks is pending.
-            None if ended_at.is_some() || has_no_pending_task(jobs, after.job) => {
+            None if ended_at.is_some() || has_no_pending_task(tables, after.job) => {
                 Progress { started_at: Some(latest_start), ..of_job }
             }
             None => of_job,
@@ -367,13 +366,13 @@ impl DependencyTracker {
         if first < id {
             return Some(first);
         }
-        if tables.durable.jobs.get(&id)?.incidents().interruptions.is_empty() {
+        if tables.jobs.get(id)?.incidents().interruptions.is_empty() {
             return None;
         }
         same.find(|other| {
-            let Some(entry) = tables.durable.jobs.get(other) else { return false };
+            let Some(entry) = tables.jobs.get(*other) else { return false };
             let waits = &entry.resource_request.waits;
-            let is_released = waits.is_singleton && !tables.jobs().is_held_back(*other);
+            let is_released = waits.is_singleton && !tables.is_held_back(*other);
             // An array that has begun may still wait for this job's tasks.
             let waits_for_this_job = waits.after.iter().any(|after| after.job == id);
             (entry.started_at.is_some() || is_released) && !waits_for_this_job
@@ -382,15 +381,12 @@ impl DependencyTracker {
 
     /// The pending reason of a held-back job: the first thing that it waits for.
     pub(crate) fn held_back_reason(&self, tables: &Tables, id: JobId) -> Option<String> {
-        let waits = &tables.durable.jobs.get(&id)?.resource_request.waits;
+        let waits = &tables.jobs.get(id)?.resource_request.waits;
         if waits.is_requeued {
             return Some("is being stopped and requeued".to_owned());
         }
-        if let Some(node) = tables.nodes().node_of_earlier_epilog(id) {
-            return Some(format!(
-                "waits for the epilog of its last run on {}",
-                tables.nodes().node_name(node)
-            ));
+        if let Some(node) = tables.node_of_earlier_epilog(id) {
+            return Some(format!("waits for the epilog of its last run on {}", tables.node_name(node)));
         }
         match waits.held {
             Hold::No => {}
@@ -401,7 +397,7 @@ impl DependencyTracker {
                 ));
             }
         }
-        if let Some((why, keys)) = tables.admission().policy_hold_with_update_keys(id) {
+        if let Some((why, keys)) = tables.policy_hold_with_update_keys(id) {
             return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));
         }
         if waits.stays
@@ -409,7 +405,7 @@ impl DependencyTracker {
         {
             return Some(why);
         }
-        let holds_whole_job = |after: &&After| !aftercorr::is_per_task_dependency(tables.jobs(), id, after);
+        let holds_whole_job = |after: &&After| !aftercorr::is_per_task_dependency(tables, id, after);
         if let Some(after) = waits.after.iter().find(holds_whole_job) {
             let others = match waits.after.len() - 1 {
                 0 => String::new(),
@@ -419,13 +415,10 @@ impl DependencyTracker {
             let other = after.target_label();
             let awaited = match self.dependency_status(tables, id, *after) {
                 DependencyStatus::MetAfter(DueEpilog::On(node)) => {
-                    format!("the epilog of job {other} on {}", tables.nodes().node_name(node))
+                    format!("the epilog of job {other} on {}", tables.node_name(node))
                 }
                 DependencyStatus::MetAfter(DueEpilog::PossibleOn(node)) => {
-                    format!(
-                        "{} to report whether it runs an epilog of job {other}",
-                        tables.nodes().node_name(node)
-                    )
+                    format!("{} to report whether it runs an epilog of job {other}", tables.node_name(node))
                 }
                 _ => format!("job {other} ({after})"),
             };
@@ -443,10 +436,16 @@ impl DependencyTracker {
 }
 
 /// How far a task has got. `of_job` is the progress of its array, without a start.
-fn task_progress(jobs: Jobs<'_>, array: JobId, index: u32, latest_start: Tick, of_job: Progress) -> Progress {
+fn task_progress(
+    tables: &Tables,
+    array: JobId,
+    index: u32,
+    latest_start: Tick,
+    of_job: Progress,
+) -> Progress {
     let started_at = Some(latest_start);
     let ended_with = |status| Progress { started_at, has_ended: true, status: Some(status) };
-    let target = aftercorr::aftercorr_target(jobs, array);
+    let target = aftercorr::aftercorr_target(tables, array);
     let Some(task) = target.task_state(index) else {
         // An array that has succeeded keeps no states of its tasks.
         return if of_job.has_ended { Progress { started_at, ..of_job } } else { of_job };
@@ -474,12 +473,12 @@ fn record_delay_start(effects: &mut Effects<'_>, id: JobId, after: After, at: Op
 }
 
 fn is_array(tables: &Tables, id: JobId) -> bool {
-    matches!(tables.durable.jobs.get(&id), Some(entry) if entry.kind == JobKind::Array)
+    matches!(tables.jobs.get(id), Some(entry) if entry.kind == JobKind::Array)
 }
 
 /// Whether all unfinished tasks of an array are launched. An array that is not decoded has launched none.
-pub(super) fn has_no_pending_task(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.decoded_job(id), Some(job) if job.unfinished_count() <= job.launched_count())
+pub(super) fn has_no_pending_task(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.decoded_job(id), Some(job) if job.unfinished_count() <= job.launched_count())
 }
 
 /// The latest start of a task of an array, if this scheduler has seen one.
@@ -488,18 +487,17 @@ fn last_task_start(tables: &Tables, id: JobId) -> Option<Tick> {
     if live.last_task_start == 0 { None } else { Some(live.last_task_start) }
 }
 
-impl Jobs<'_> {
-    pub(crate) fn is_held_back(self, id: JobId) -> bool {
+impl Tables {
+    pub(crate) fn is_held_back(&self, id: JobId) -> bool {
         matches!(self.jobs.live(id), Some(live) if live.is_held_back)
     }
 }
 
 /// Takes a job out of the queue if it waits for something. Only [`Cluster::resolve_dependencies`] puts it back.
 fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
-    let is_blocked = tables.admission().policy_hold_reason(id).is_some()
-        || tables.nodes().node_of_earlier_epilog(id).is_some();
-    let Some(entry) = tables.durable.jobs.get(&id) else { return false };
-    let Some(live) = tables.jobs.live_mut(id) else { return false };
+    let is_blocked = tables.policy_hold_reason(id).is_some() || tables.node_of_earlier_epilog(id).is_some();
+    let Some(entry) = tables.jobs.get_mut(id) else { return false };
+    let live = &mut entry.live;
     let waits = &entry.resource_request.waits;
     live.is_held_back |= waits.is_requeued
         || is_blocked
@@ -516,7 +514,7 @@ fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
 
 /// Puts a held-back job into the queue.
 fn release_held_job(tables: &mut Tables, id: JobId) -> Option<Request> {
-    let live = tables.jobs.require_live_mut(id)?;
+    let live = &mut tables.jobs[id].live;
     live.is_held_back = false;
     if live.job.is_some() {
         return Some(Request::RefreshJob(id));
@@ -549,14 +547,14 @@ impl Cluster {
     pub(crate) fn resolve_dependencies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.dependencies.queue_due_jobs(&self.tables, now);
         while let Some(id) = self.dependencies.next_job_to_check(&self.tables) {
-            if self.tables.jobs().is_being_requeued(id) {
+            if self.tables.is_being_requeued(id) {
                 if !self.try_requeue(now, id, out) {
                     continue;
                 }
                 self.dependencies.on_job_held_back(&self.tables, id);
             }
             self.dependencies.record_met_dependencies(&mut self.tables.effects(out), id);
-            let Some(entry) = self.tables.jobs().require_entry(id) else { continue };
+            let entry = &self.tables.jobs[id];
             if !entry.resource_request.waits.stays
                 && let Some(why) = self.dependencies.unsatisfiable_dependency(&self.tables, id)
             {
@@ -564,8 +562,7 @@ impl Cluster {
             } else if self.dependencies.held_back_reason(&self.tables, id).is_none() {
                 let request = release_held_job(&mut self.tables, id);
                 self.perform(now, request, out);
-                let jobs = self.tables.jobs();
-                if jobs.is_waiting_for_nodes(id) && jobs.is_job_running(id) {
+                if self.tables.is_waiting_for_nodes(id) && self.tables.is_job_running(id) {
                     self.tables.jobs.mark_pending(id);
                 }
             }

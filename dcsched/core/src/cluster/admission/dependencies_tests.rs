@@ -28,12 +28,12 @@ fn finish_job(world: &mut TestCluster, job: JobId, status: u8) {
             world.end_attempt(job, 0, Outcome::Exited(status));
         }
     }
-    assert_eq!(world.cluster.jobs().get(job).unwrap().status(), Some(status));
+    assert_eq!(world.cluster.tables().job(job).unwrap().status(), Some(status));
 }
 
 /// A job's state in the words of the documented table.
 fn table_state(world: &TestCluster, job: JobId) -> &'static str {
-    match world.cluster.jobs().get(job).map(|view| view.status()) {
+    match world.cluster.tables().job(job).map(|view| view.status()) {
         None => "refused",
         Some(Some(125)) => "ends",
         Some(Some(status)) => panic!("it ended with {status}"),
@@ -71,7 +71,7 @@ fn dependencies_match_documented_table() {
                         world.wait(3601 * SECOND);
                         world.step(ClusterEvent::Heartbeat { node: NodeId(1), number: 1 });
                         world.add_node("b", 2);
-                        assert!(world.cluster.jobs().get(other).is_none());
+                        assert!(world.cluster.tables().job(other).is_none());
                     }
                     other => panic!("a state {other}"),
                 }
@@ -101,7 +101,7 @@ fn all_dependencies_must_be_met_and_reason_names_the_unmet() {
     );
     finish_job(&mut world, second, 7);
     assert_eq!((table_state(&world, job), table_state(&world, behind)), ("ends", "begins"));
-    let why = world.cluster.jobs().get(job).unwrap().end_reason().to_owned();
+    let why = world.cluster.tables().job(job).unwrap().end_reason().to_owned();
     assert_eq!(
         why,
         format!("dependency afterok:{second} cannot be met: job {second} has ended with status 7")
@@ -121,14 +121,14 @@ fn met_dependencies_survive_scheduler_restart() {
     finish_job(&mut world, short, 0);
     world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
     world.sync();
-    assert_eq!(world.cluster.jobs().get(cancelled).unwrap().status(), Some(143));
+    assert_eq!(world.cluster.tables().job(cancelled).unwrap().status(), Some(143));
     let bytes = world.cluster.snapshot().to_vec();
     let again =
         super::Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut |_, bytes| Some(spec(bytes)));
     let projection = again.unwrap().projection();
     assert_eq!(projection, world.cluster.projection());
     let mut world = TestCluster::from_journal(world.records, 4000 * SECOND);
-    assert!(world.cluster.jobs().get(short).is_none(), "it is forgotten");
+    assert!(world.cluster.tables().job(short).is_none(), "it is forgotten");
     assert_eq!(
         world.cluster.status().pending_reason_text(job),
         format!("waits for job {long} (afterok:{long})")
@@ -227,9 +227,9 @@ fn dependency_delay_on_a_task_outlasts_later_tasks_and_a_restart() {
             world = TestCluster::from_journal(world.records, world.now);
         }
         world.wait(17 * SECOND);
-        assert!(world.cluster.jobs().is_held_back(job), "{waits}");
+        assert!(world.cluster.tables().is_held_back(job), "{waits}");
         world.wait(2 * SECOND);
-        assert!(!world.cluster.jobs().is_held_back(job), "{waits}");
+        assert!(!world.cluster.tables().is_held_back(job), "{waits}");
     }
 }
 
@@ -250,7 +250,7 @@ fn dependency_delay_on_an_ended_array_does_not_count_from_its_first_task_after_a
     }
     let mut world = TestCluster::from_journal(world.records, world.now);
     let job = submit(&mut world, 3, "after:1+1");
-    assert!(world.cluster.jobs().is_held_back(job));
+    assert!(world.cluster.tables().is_held_back(job));
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn dependency_delay_begins_anew_when_its_task_runs_again() {
         world.sync();
         world.end_by_ordered_stop(array, 0);
         world.sync();
-        assert!(world.cluster.jobs().decoded_job(array).unwrap().running(SubtaskId(0)).is_some());
+        assert!(world.cluster.tables().decoded_job(array).unwrap().running(SubtaskId(0)).is_some());
         wait_with_heartbeats(&mut world, 3..=4);
         assert_eq!(table_state(&world, job), "waits", "{waits}");
         wait_with_heartbeats(&mut world, 5..=5);

@@ -1,20 +1,20 @@
 //! Refuses a dependency that cannot be waited for, at a job's submission or change.
 
-use crate::cluster::{Admission, JobId};
+use crate::cluster::{JobId, Tables};
 use dc_model::cluster::{After, When};
 
-impl Admission<'_> {
+impl Tables {
     /// Refuses a dependency on a job that never existed, whose end is forgotten, or that was submitted later.
-    pub(super) fn check_dependencies(self, dependencies: &[After], id: JobId) -> Result<(), String> {
+    pub(super) fn check_dependencies(&self, dependencies: &[After], id: JobId) -> Result<(), String> {
         for after in dependencies {
             let other = after.job;
             // A task that has its grant cannot be blocked.
-            if after.when == When::AfterCorr && self.tables.jobs.contains(id) {
+            if after.when == When::AfterCorr && self.jobs.contains(id) {
                 return Err(format!(
                     "{after}: this can only be set at submission; cancel job {id} and submit it again"
                 ));
             }
-            if other == JobId::NONE || other > self.tables.durable.last_job {
+            if other == JobId::NONE || other > self.durable.last_job {
                 return Err(format!(
                     "{after}: there is no job {other}; dcqueue -a lists those that can be waited for"
                 ));
@@ -28,7 +28,7 @@ impl Admission<'_> {
                 return Err(format!("{after}: there is no task {}", after.target_label()));
             }
             let needs_status = !matches!(after.when, When::After | When::AfterAny);
-            if needs_status && !self.tables.jobs.contains(other) {
+            if needs_status && !self.jobs.contains(other) {
                 return Err(format!(
                     "{after}: the exit status of job {other} is no longer kept (ended_jobs_keep in \
                      dc.toml); afterany:{other} works without it"
@@ -39,8 +39,8 @@ impl Admission<'_> {
     }
 
     /// Whether the job is known and has no array task with this index.
-    fn is_task_missing(self, id: JobId, index: u32) -> bool {
-        let Some(spec) = self.tables.jobs().spec_of(id) else { return false };
+    fn is_task_missing(&self, id: JobId, index: u32) -> bool {
+        let Some(spec) = self.spec_of(id) else { return false };
         match &spec.options.array {
             Some(array) => array.subtask(index).is_none(),
             None => true,

@@ -9,7 +9,7 @@ use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::features::narrowing_options_text;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::or_unlimited;
-use crate::cluster::{Admission, AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId};
+use crate::cluster::{AllowList, DecodedSubmission, JobId, JobSubmission, NodeId, RunId, Tables};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::{MemoryRequest, ResourceRequest};
 use dc_model::node::gres::GPU_KIND;
@@ -27,15 +27,15 @@ struct EligibleNodes {
     scope_text: &'static str,
 }
 
-impl Admission<'_> {
+impl Tables {
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
-    pub(super) fn check_job_fits(self, job: &JobSubmission) -> Result<(), String> {
+    pub(super) fn check_job_fits(&self, job: &JobSubmission) -> Result<(), String> {
         self.check_fits_within(job, None)
     }
 
     /// Refuses a job that would exceed one of these limits on any nodes that suit it.
     pub(super) fn check_nodes_within_limits(
-        self,
+        &self,
         job: &JobSubmission,
         limits: &[AppliedLimit],
     ) -> Result<(), String> {
@@ -43,13 +43,13 @@ impl Admission<'_> {
         if request.allocation.is_some() {
             return Ok(());
         }
-        let queue = self.tables.queue_index.policy().find_queue(&request.scheduling.queue).unwrap_or(0);
+        let queue = self.queue_index.policy().find_queue(&request.scheduling.queue).unwrap_or(0);
         let demand = self.submitted_demand(request, queue);
         let fits = |limits| {
             if let Some(demand) = &demand {
                 return self.has_shape_within(request, demand, queue, amounts_allowed_alone(limits));
             }
-            match IdleLimits::new(self.tables, job, limits) {
+            match IdleLimits::new(self, job, limits) {
                 Some(limits) => self.check_fits_within(job, Some(&limits)).is_ok(),
                 None => true,
             }
@@ -63,7 +63,7 @@ impl Admission<'_> {
         while fits(&limits[..=last]) {
             last += 1;
         }
-        let text = self.tables.queue_index.policy().limit_text(&limits[last]);
+        let text = self.queue_index.policy().limit_text(&limits[last]);
         let is_exclusive =
             request.nodes.exclusive || matches!(&request.shape, Some(shape) if shape.is_exclusive);
         let remedy = match limits[last].held {
@@ -74,14 +74,14 @@ impl Admission<'_> {
         Err(format!("{text}, and the job needs more on the nodes that suit it: submit a smaller one{remedy}"))
     }
 
-    fn check_fits_within(self, job: &JobSubmission, limits: Option<&IdleLimits<'_>>) -> Result<(), String> {
+    fn check_fits_within(&self, job: &JobSubmission, limits: Option<&IdleLimits<'_>>) -> Result<(), String> {
         let request = &*job.resource_request;
         if request.step.is_some() {
             // `admit_step` has checked it against its script's CPUs.
             return Ok(());
         }
         self.check_node_names(request)?;
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let queue = policy.find_queue(&request.scheduling.queue).unwrap_or(0);
         if let Some(demand) = self.submitted_demand(request, queue) {
             self.shape_on_idle_nodes(request, &demand, queue)?;
@@ -131,8 +131,8 @@ impl Admission<'_> {
     }
 
     /// Refuses a job that names an unknown node, unless no node is known yet.
-    fn check_node_names(self, request: &ResourceRequest) -> Result<(), String> {
-        let durable = &self.tables.durable;
+    fn check_node_names(&self, request: &ResourceRequest) -> Result<(), String> {
+        let durable = &self.durable;
         if durable.nodes.is_empty() {
             return Ok(());
         }
@@ -148,7 +148,7 @@ impl Admission<'_> {
 
     /// Checks a job against the nodes of alternative number `choice` of its constraint.
     fn check_fits_alternative(
-        self,
+        &self,
         job: &JobSubmission,
         queue: usize,
         choice: usize,
@@ -165,8 +165,8 @@ impl Admission<'_> {
     }
 
     /// How many ranks of a job of dcrun a queue's `memory_max` for each node allows there, if the job could have more.
-    pub(super) fn ranks_within_memory_max(self, job: &JobSubmission, queue: usize) -> Option<u32> {
-        let rules = self.tables.queue_index.policy().queues[queue].shape_rules;
+    pub(super) fn ranks_within_memory_max(&self, job: &JobSubmission, queue: usize) -> Option<u32> {
+        let rules = self.queue_index.policy().queues[queue].shape_rules;
         let MemoryRequest::PerNode(allowed_bytes) = rules.memory_max else { return None };
         let request = &job.resource_request;
         let options = &job.decoded.spec().options;
@@ -179,30 +179,29 @@ impl Admission<'_> {
     }
 
     /// Fails if the tasks of an array without allocations need more memory than a queue allows.
-    pub(crate) fn check_array_memory(self, id: JobId, queue: usize) -> Result<(), String> {
-        let jobs = self.tables.jobs();
-        let memory_max = self.tables.queue_index.policy().queues[queue].shape_rules.memory_max;
-        if memory_max == MemoryRequest::Default || !jobs.is_array_of_subtasks(id) {
+    pub(crate) fn check_array_memory(&self, id: JobId, queue: usize) -> Result<(), String> {
+        let memory_max = self.queue_index.policy().queues[queue].shape_rules.memory_max;
+        if memory_max == MemoryRequest::Default || !self.is_array_of_subtasks(id) {
             return Ok(());
         }
-        let Some(job) = jobs.decoded_job(id) else { return Ok(()) };
+        let Some(job) = self.decoded_job(id) else { return Ok(()) };
         // All tasks need the same.
         self.check_subtask_memory(job.spec(), 1, queue)
     }
 
     /// The memory that a queue's `memory_max` allows on a node to so many ranks with so many cores each.
     pub(crate) fn memory_max_of_ranks(
-        self,
+        &self,
         spec: &JobSpec,
         queue: usize,
         ranks: u32,
         cores: u32,
     ) -> Option<u64> {
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let gpus = spec.options.resources.get(GPU_KIND).unwrap_or(1);
         let mut cpus = u64::from(cores);
         if policy.counts_threads {
-            let sizes = &self.tables.queues().queue_size(queue).distinct_sizes;
+            let sizes = &self.queue_size(queue).distinct_sizes;
             cpus *= u64::from(sizes.keys().map(|size| size.threads_per_core).max().unwrap_or(1));
         }
         let ranks = u64::from(ranks);
@@ -210,7 +209,7 @@ impl Admission<'_> {
     }
 
     /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
-    fn check_subtask_memory(self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
+    fn check_subtask_memory(&self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
         for need in spec.needs.iter().take(count) {
             if need.mem_bytes > 0
                 && let Some(allowed_bytes) = self.memory_max_of_ranks(spec, queue, 1, need.cores)
@@ -227,11 +226,11 @@ impl Admission<'_> {
     }
 
     /// The most cores that the rules of its queue and reservation give a job of dcrun on any node.
-    fn cores_allowed_on_a_node(self, job: &JobSubmission, queue: usize) -> Result<u32, String> {
-        let policy = self.tables.queue_index.policy();
+    fn cores_allowed_on_a_node(&self, job: &JobSubmission, queue: usize) -> Result<u32, String> {
+        let policy = self.queue_index.policy();
         let rules = policy.queues[queue].shape_rules;
         let request = &job.resource_request;
-        let queue_size = self.tables.queues().queue_size(queue);
+        let queue_size = self.queue_size(queue);
         let sizes = || queue_size.distinct_sizes.keys();
         let mut allowed = policy.reserved_cores_of(request.policy()).unwrap_or(u32::MAX);
         if rules.cores_per_node_max > 0 {
@@ -257,20 +256,19 @@ impl Admission<'_> {
         Ok(allowed)
     }
 
-    fn unconstrained_nodes(self, job: &JobSubmission, queue: usize) -> EligibleNodes {
+    fn unconstrained_nodes(&self, job: &JobSubmission, queue: usize) -> EligibleNodes {
         if let Some(id) = job.resource_request.allocation {
-            let allocations = self.tables.allocations();
             let run = RunId::new(id, job.resource_request.array_task);
             return EligibleNodes {
                 only: None,
-                sizes: allocations.allocation_node_sizes(run),
-                node_count: allocations.of_run(run).map_or(usize::MAX, |held| held.node_count()),
+                sizes: self.allocation_node_sizes(run),
+                node_count: self.allocation_for_run(run).map_or(usize::MAX, |held| held.node_count()),
                 scope_text: " of its allocation",
             };
         }
-        let queue_size = self.tables.queues().queue_size(queue);
-        let on_demand = self.tables.rules().on_demand_node_sizes(queue);
-        let has_all_nodes = self.tables.queue_index.policy().queues[queue].nodes == AllowList::All;
+        let queue_size = self.queue_size(queue);
+        let on_demand = self.on_demand_node_sizes(queue);
+        let has_all_nodes = self.queue_index.policy().queues[queue].nodes == AllowList::All;
         EligibleNodes {
             only: None,
             sizes: [&queue_size.node_sizes, on_demand].concat(),
@@ -281,29 +279,25 @@ impl Admission<'_> {
 
     /// Returns the nodes that match alternative number `choice` of a job's constraint and are within its reservation.
     /// `None` if their sizes are unknown.
-    fn constrained_nodes(self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
+    fn constrained_nodes(&self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
         let request = &job.resource_request;
-        let policy = self.tables.queue_index.policy();
-        let allocations = self.tables.allocations();
-        let rules = self.tables.rules();
+        let policy = self.queue_index.policy();
         let mut only = BTreeSet::new();
         let mut sizes = Vec::new();
-        for (&node, record) in &self.tables.durable.nodes {
+        for (&node, record) in &self.durable.nodes {
             if !request.nodes.allows_node(&record.name) || !policy.allows_node(request, choice, &record.name)
             {
                 continue;
             }
             if let Some(outer) = request.allocation {
                 let task = request.array_task;
-                if !allocations.task_has_node(outer, task, node)
-                    || !allocations.script_holds_node(outer, node)
-                {
+                if !self.task_has_node(outer, task, node) || !self.script_holds_node(outer, node) {
                     continue;
                 }
-                let pool = allocations.of_run(RunId::new(outer, task))?.pools().get(&node)?;
+                let pool = self.allocation_for_run(RunId::new(outer, task))?.pools().get(&node)?;
                 sizes.push((pool.carved_core_count(), pool.memory_bytes()));
             } else {
-                if !rules.queue_has_node(queue, node) {
+                if !self.queue_has_node(queue, node) {
                     continue;
                 }
                 let size = record.size.as_ref()?;
@@ -313,9 +307,9 @@ impl Admission<'_> {
         }
         let may_grow = request.allocation.is_none() && request.nodes.only.is_empty();
         if may_grow && policy.allows_new_nodes(request) {
-            sizes.extend(rules.on_demand_node_sizes(queue));
+            sizes.extend(self.on_demand_node_sizes(queue));
         }
-        if sizes.is_empty() && may_grow && rules.may_suitable_node_join(request, choice, queue) {
+        if sizes.is_empty() && may_grow && self.may_suitable_node_join(request, choice, queue) {
             return None;
         }
         let scope_text = narrowing_options_text(request).unwrap_or(" in its queue");
@@ -323,7 +317,7 @@ impl Admission<'_> {
     }
 
     fn check_fits_nodes(
-        self,
+        &self,
         job: &JobSubmission,
         queue: usize,
         eligible_nodes: EligibleNodes,
@@ -343,8 +337,7 @@ impl Admission<'_> {
         let may_use = |node| match &only {
             Some(only) => only.contains(&node),
             None => {
-                request.allows_node(self.tables.nodes().node_name(node))
-                    && (is_step || self.tables.rules().queue_has_node(queue, node))
+                request.allows_node(self.node_name(node)) && (is_step || self.queue_has_node(queue, node))
             }
         };
         self.check_gres_fits(job, spec, may_use)?;
@@ -379,13 +372,11 @@ impl Admission<'_> {
                 there_are(node_count as u64)
             ));
         }
-        let may_grow = !is_step
-            && request.only.is_empty()
-            && !self.tables.rules().on_demand_node_sizes(queue).is_empty();
+        let may_grow = !is_step && request.only.is_empty() && !self.on_demand_node_sizes(queue).is_empty();
         let mut verdict = None;
         if !may_grow && !job.resource_request.has_allocations() && job.resource_request.step_layout.is_none()
         {
-            let idle_check = IdleCheck { admission: self, job, queue, cores_max, limits };
+            let idle_check = IdleCheck { tables: self, job, queue, cores_max, limits };
             verdict = idle_check.check(most, may_use);
         }
         // The sizes are known for nodes that are down too, and give the plainer message.

@@ -40,7 +40,7 @@ impl<'a> IdleLimits<'a> {
     /// What counts against the limits if so many ranks take so many cores of a node.
     fn amounts_on(&self, node: NodeId, ranks: u32, cores: u32) -> HeldAmounts {
         let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
-        let size = self.tables.nodes().node_size(node);
+        let size = self.tables.node_size(node);
         let of_rank = ResourceAmount::new(0, 0, &self.job.decoded.spec().options.resources);
         HeldAmounts::of_take(&of_rank.for_ranks(ranks, cores), size, self.is_exclusive(), gpu_types)
     }

@@ -6,7 +6,7 @@ use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::limited_layout::LimitedLayout;
 use crate::cluster::scheduling::rank_layout::{GangLayout, NodeRanks, RankMemory, RankRoom};
 use crate::cluster::scheduling::unequal_nodes::LayoutSearch;
-use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
+use crate::cluster::{JobSubmission, NodeId, RunId, Tables};
 use dc_job::cost::longest_first_order;
 use dc_job::job::{GangShape, JobSpec, MaxSubtaskNeed, gang_shape_with_ranks};
 use dc_job::node_pool::NodeCorePool;
@@ -55,7 +55,7 @@ impl fmt::Display for IdleMisfit {
 /// A submitted job, its queue, the most cores that it may take of a node, and the limits to check it against.
 #[derive(Clone, Copy)]
 pub(super) struct IdleCheck<'a> {
-    pub admission: Admission<'a>,
+    pub tables: &'a Tables,
     pub job: &'a JobSubmission,
     pub queue: usize,
     pub cores_max: u32,
@@ -65,12 +65,12 @@ pub(super) struct IdleCheck<'a> {
 impl<'a> IdleCheck<'a> {
     /// Checks the job on the nodes that it may use.
     pub fn check(self, most: MaxSubtaskNeed, may_use: impl Fn(NodeId) -> bool) -> IdleVerdict {
-        let tables = self.admission.tables;
+        let tables = self.tables;
         let request = &self.job.resource_request;
         let is_own = |node: &NodeId| match request.allocation {
             Some(outer) => {
-                tables.allocations().task_has_node(outer, request.array_task, *node)
-                    && tables.allocations().script_holds_node(outer, *node)
+                tables.task_has_node(outer, request.array_task, *node)
+                    && tables.script_holds_node(outer, *node)
             }
             None => true,
         };
@@ -87,11 +87,11 @@ impl<'a> IdleCheck<'a> {
     }
 
     fn pool(self, node: NodeId) -> Option<&'a NodeCorePool> {
-        let tables = self.admission.tables;
+        let tables = self.tables;
         let request = &self.job.resource_request;
         match request.allocation {
             Some(outer) => {
-                tables.allocations().of_run(RunId::new(outer, request.array_task))?.pools().get(&node)
+                tables.allocation_for_run(RunId::new(outer, request.array_task))?.pools().get(&node)
             }
             None => Some(&tables.nodes.live(node)?.cores),
         }
@@ -109,7 +109,7 @@ impl<'a> IdleCheck<'a> {
         let request = &self.job.resource_request;
         let gets_gpus = request.nodes.exclusive || has_gpus_or_shards(&self.spec().options.resources);
         if request.allocation.is_none() && !gets_gpus {
-            let rules = self.admission.tables.queue_index.policy().queues[self.queue].shape_rules;
+            let rules = self.tables.queue_index.policy().queues[self.queue].shape_rules;
             let gpus = count_gpus(&pool.device_pool.all) as u32;
             room.cores = room.cores.min(rules.cores_without_gpus(pool.core_count(), gpus));
         }
@@ -119,14 +119,13 @@ impl<'a> IdleCheck<'a> {
     fn check_gang(self, mut nodes: Vec<NodeId>) -> IdleVerdict {
         let spec = self.spec();
         let gang = GangLayout { spec, request: &self.job.resource_request.nodes };
-        LayoutSearch::new(self.admission.tables).sort_for_layout(&mut nodes);
+        LayoutSearch::new(self.tables).sort_for_layout(&mut nodes);
         let mut ranks = spec.options.ranks;
         loop {
             let mut shape = gang_shape_with_ranks(spec, ranks);
             let mut memory = RankMemory::of_gang(spec, &shape);
             if self.job.resource_request.allocation.is_none() {
-                memory =
-                    memory.within(self.admission.tables.queue_index.policy().queues[self.queue].shape_rules);
+                memory = memory.within(self.tables.queue_index.policy().queues[self.queue].shape_rules);
             }
             let mut rooms = Vec::new();
             for node in &nodes {
@@ -163,7 +162,7 @@ impl<'a> IdleCheck<'a> {
         }
         let gang = GangLayout { request: &limits.node_request(), ..gang };
         let exceeded = |layout: &[NodeRanks]| limits.exceeded_by(layout);
-        let limited = LimitedLayout::new(gang, self.admission.tables.nodes(), &exceeded);
+        let limited = LimitedLayout::new(gang, self.tables, &exceeded);
         limited.lay_out(shape, &allowed_rooms, || rooms.to_vec())
     }
 

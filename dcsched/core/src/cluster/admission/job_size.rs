@@ -2,14 +2,14 @@
 
 use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::limits::JobDemand;
-use crate::cluster::{Admission, JobSubmission};
+use crate::cluster::{JobSubmission, Tables};
 use dc_model::cluster::ResourceRequest;
 use dc_model::job::JobOptions;
 use std::sync::Arc;
 
-impl Admission<'_> {
+impl Tables {
     /// What a job would count against the site's limits.
-    pub(crate) fn demand_on_limits(self, job: &JobSubmission, queue: usize) -> JobDemand {
+    pub(crate) fn demand_on_limits(&self, job: &JobSubmission, queue: usize) -> JobDemand {
         let submitted = match &job.decoded.spec().options.array {
             Some(array) => array.count().into(),
             None => 1,
@@ -19,7 +19,7 @@ impl Admission<'_> {
     }
 
     /// Writes the job's size into its scheduling info.
-    pub(super) fn fill_job_size(self, job: &mut JobSubmission, queue: usize) {
+    pub(super) fn fill_job_size(&self, job: &mut JobSubmission, queue: usize) {
         let spec = job.decoded.spec();
         let options = &spec.options;
         let request = &mut *job.resource_request;
@@ -43,7 +43,7 @@ impl Admission<'_> {
             _ => options.ranks,
         };
         scheduling.cores = all_cores.min(widest_cores.saturating_mul(ranks));
-        let whole_node = self.tables.queues().queue_size(queue).smallest_node_cores;
+        let whole_node = self.queue_size(queue).smallest_node_cores;
         let cores_per_node =
             if request.nodes.exclusive { whole_node.max(widest_cores) } else { widest_cores };
         scheduling.cores_min = cores_per_node.saturating_mul(request.nodes.nodes_min.max(1));
@@ -54,7 +54,7 @@ impl Admission<'_> {
     }
 
     /// Writes the size of a script's expected shape into its scheduling info and its allocation.
-    fn fill_size_of_shape(self, request: &mut ResourceRequest, options: &JobOptions, queue: usize) {
+    fn fill_size_of_shape(&self, request: &mut ResourceRequest, options: &JobOptions, queue: usize) {
         let Some(demand) = self.submitted_demand(request, queue) else { return };
         let shape = self.expected_shape(request, &demand, queue);
         let cores = shape.iter().fold(0u32, |sum, node| sum.saturating_add(node.cores));

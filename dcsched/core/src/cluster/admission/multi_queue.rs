@@ -3,7 +3,7 @@
 
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::scheduling::eligibility::JobEligibility;
-use crate::cluster::{Admission, ClusterAction, JobId, JobSubmission, Jobs, Tables};
+use crate::cluster::{ClusterAction, JobId, JobSubmission, Tables};
 use dc_model::Tick;
 use dc_model::cluster::{Change, ClusterRecord, PolicyRequest, ResourceRequest, SchedulingInfo};
 
@@ -16,10 +16,10 @@ pub(crate) fn edit_policy_request(request: &mut ResourceRequest, change: impl Fn
     }
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job names several queues, and has had no cores since it last waited.
-    pub(crate) fn is_queue_undecided(self, id: JobId) -> bool {
-        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+    pub(crate) fn is_queue_undecided(&self, id: JobId) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
         if entry.resource_request.policy().queues.is_empty()
             || entry.started_at.is_some()
             || entry.end.is_some()
@@ -38,28 +38,25 @@ impl Jobs<'_> {
     /// The queue name to show for a job. A job that names several queues shows all, separated by commas, until it has
     /// started in one.
     #[must_use]
-    pub fn queue_label(self, id: JobId) -> String {
-        let Some(entry) = self.durable.jobs.get(&id) else { return String::new() };
+    pub fn queue_label(&self, id: JobId) -> String {
+        let Some(entry) = self.jobs.get(id) else { return String::new() };
         if self.is_queue_undecided(id) {
             entry.resource_request.policy().queues.join(",")
         } else {
             entry.resource_request.scheduling.queue.clone()
         }
     }
-}
 
-impl Admission<'_> {
     /// The queues that admit a multi-queue job that has not started, in the job's order.
-    pub(crate) fn candidate_queues(self, id: JobId) -> Vec<usize> {
-        let jobs = self.tables.jobs();
-        if !jobs.is_queue_undecided(id) {
+    pub(crate) fn candidate_queues(&self, id: JobId) -> Vec<usize> {
+        if !self.is_queue_undecided(id) {
             return Vec::new();
         }
-        let Some(entry) = jobs.require_entry(id) else { return Vec::new() };
+        let entry = &self.jobs[id];
         let mut queues = Vec::new();
         for name in &entry.resource_request.policy().queues {
             if self.queue_refusal_reason(entry, name).is_none() {
-                queues.extend(self.tables.queue_index.policy().find_queue(name));
+                queues.extend(self.queue_index.policy().find_queue(name));
             }
         }
         queues
@@ -84,7 +81,7 @@ pub(super) fn retain_admitting_queues(
         names.truncate(1);
     } else if let Some(unknown) = names.iter().find(|name| policy.find_queue(name).is_none()) {
         let named = SchedulingInfo { queue: unknown.clone(), ..asked.scheduling.clone() };
-        tables.admission().queue_for_user(job.uid, &named)?;
+        tables.queue_for_user(job.uid, &named)?;
         return Ok(());
     }
     let mut admitting = Vec::new();
@@ -123,12 +120,11 @@ pub(super) fn retain_admitting_queues(
 
 /// Keeps the queue of a run that is requeued. The job may start in another one before that run is accounted for.
 pub(super) fn remember_queue_of_run(tables: &mut Tables, id: JobId) {
-    let Some(entry) = tables.durable.jobs.get(&id) else { return };
+    let Some(entry) = tables.jobs.get_mut(id) else { return };
     let request = &entry.resource_request;
-    if !request.policy().queues.is_empty()
-        && let Some(live) = tables.jobs.live_mut(id)
-    {
-        live.faults_mut().requeued_from = Some((request.scheduling.queue.clone(), time_limit_ns(request)));
+    if !request.policy().queues.is_empty() {
+        entry.live.faults_mut().requeued_from =
+            Some((request.scheduling.queue.clone(), time_limit_ns(request)));
     }
 }
 
@@ -141,7 +137,7 @@ pub(crate) fn record_chosen_queue(
 ) {
     let id = eligibility.priority_key.id;
     let policy = tables.queue_index.policy();
-    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let entry = &tables.jobs[id];
     let request = &entry.resource_request;
     let membership = tables.queue_index.subqueue(eligibility.priority_key.subqueue).rules.membership;
     let default_ns = policy.default_time_ns(membership);

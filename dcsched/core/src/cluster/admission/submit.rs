@@ -7,9 +7,10 @@ use crate::cluster::nodes::spool_failure::stop_if_out_of_spools;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
 use crate::cluster::state::entries::JobEntry;
+use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::task_numbers::next_job_number;
 use crate::cluster::{
-    ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, Jobs, NodeId,
+    ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobKind, JobSubmission, NodeId,
     Tables, Target,
 };
 use dc_job::job::{Job, JobEvent, JobPhase};
@@ -18,8 +19,8 @@ use dc_model::cluster::{ClusterRecord, NodeCheck};
 use dc_model::{JobUuid, StopReason, SubtaskId, Tick, exit};
 
 /// Ends the merge of a job that is being stopped, if no client is doing that merge.
-pub(crate) fn abandon_merge(jobs: Jobs<'_>, id: JobId, new_stop: Option<StopReason>) -> Option<Request> {
-    let view = jobs.get(id)?;
+pub(crate) fn abandon_merge(tables: &Tables, id: JobId, new_stop: Option<StopReason>) -> Option<Request> {
+    let view = tables.job(id)?;
     if matches!(new_stop, None | Some(StopReason::TimeLimit)) && view.job()?.spec().merges_after_failure() {
         return None;
     }
@@ -90,13 +91,13 @@ fn admit_submission(
     }
     // Steps are exempt from the limit: a running script would continue without the work of a refused srun.
     let is_step = job.resource_request.step.is_some();
-    if !is_step && tables.durable.jobs.len() - tables.jobs.ended().count() >= tables.config.jobs_max {
+    if !is_step && tables.jobs.unfinished_count() >= tables.config.jobs_max {
         return Err(
             "the scheduler has as many jobs as it takes (jobs_max in dc.toml): try again later".to_owned()
         );
     }
     let outer = job.resource_request.allocation;
-    let outer_kind = outer.and_then(|outer| tables.jobs().decoded_kind(outer));
+    let outer_kind = outer.and_then(|outer| tables.decoded_kind(outer));
     if is_step || outer_kind != Some(JobKind::Array) {
         job.resource_request.array_task = None;
     }
@@ -107,10 +108,10 @@ fn admit_submission(
         stop_notes::record_step_denied(tables, job.uid, script, job.resource_request.parent_task(), out);
     }
     let gather = admitted?;
-    tables.jobs().resolve_task_numbers(&mut job.resource_request.waits.after);
-    tables.admission().check_dependencies(&job.resource_request.waits.after, JobId::MAX)?;
+    tables.resolve_task_numbers(&mut job.resource_request.waits.after);
+    tables.check_dependencies(&job.resource_request.waits.after, JobId::MAX)?;
     admit::admit_job(tables, job)?;
-    tables.admission().check_job_fits(job)?;
+    tables.check_job_fits(job)?;
     if job.resource_request.resume_state.is_empty() && tables.durable.job_by_uuid.contains_key(&job.uuid) {
         return Err(
             "a job with this uuid was already submitted with another key: submit it as a new job".to_owned()
@@ -128,25 +129,24 @@ fn admit_submission(
 
 /// Checks a step, a gather or a nested job against the job that it is submitted into.
 fn admit_to_outer_job(tables: &Tables, job: &mut JobSubmission) -> Result<Option<AdmittedGather>, String> {
-    let admission = tables.admission();
     if job.resource_request.step.is_some() || job.decoded.spec().options.is_step {
-        admission.admit_step(job)?;
+        tables.admit_step(job)?;
         return Ok(None);
     }
     let Some(outer) = job.resource_request.allocation else { return Ok(None) };
-    if tables.allocations().takes_gather(outer) {
-        let pools = admission.admit_gather(outer, job)?;
+    if tables.takes_gather(outer) {
+        let pools = tables.admit_gather(outer, job)?;
         return Ok(Some(AdmittedGather { of: outer, pools }));
     }
-    admission.check_allocation_accepts_jobs(outer, job.uid)?;
-    admission.check_parent_task(&job.resource_request)?;
+    tables.check_allocation_accepts_jobs(outer, job.uid)?;
+    tables.check_parent_task(&job.resource_request)?;
     Ok(None)
 }
 
 /// The finished steps of the job with this UUID, which a job that resumes it skips.
-fn done_steps_of_previous_run(jobs: Jobs<'_>, uuid: JobUuid) -> Vec<(SubtaskId, DoneStep)> {
-    let Some(&previous) = jobs.durable.job_by_uuid.get(&uuid) else { return Vec::new() };
-    let Some(entry) = jobs.require_entry(previous) else { return Vec::new() };
+fn done_steps_of_previous_run(tables: &Tables, uuid: JobUuid) -> Vec<(SubtaskId, DoneStep)> {
+    let Some(&previous) = tables.durable.job_by_uuid.get(&uuid) else { return Vec::new() };
+    let entry = &tables.jobs[previous];
     entry.incidents().steps.all_done_steps()
 }
 
@@ -168,7 +168,7 @@ fn store_job(
         record: record.clone(),
     };
     let record = tables.durable.record_bases.store(uid, record);
-    let kind = tables.durable.kind_of(&resource_request);
+    let kind = tables.kind_of(&resource_request);
     let entry = JobEntry {
         uuid,
         key,
@@ -180,10 +180,11 @@ fn store_job(
         started_at: None,
         end: None,
         replayed: None,
+        live: LiveJob::undecoded(),
     };
-    tables.durable.insert_job(id, entry);
-    tables.durable.complete_kind(id, decoded.spec());
-    if tables.durable.create_script_allocation(id) {
+    tables.insert_job(id, entry);
+    tables.complete_kind(id, decoded.spec());
+    if tables.create_script_allocation(id) {
         tables.allocations.add_own(id);
     }
     if let Some(AdmittedGather { of, pools }) = gather {
@@ -202,11 +203,11 @@ impl Cluster {
         mut job: JobSubmission,
         out: &mut Vec<ClusterAction>,
     ) {
-        if let Some(id) = self.tables.jobs().job_by_key(job.uid, job.key) {
+        if let Some(id) = self.tables.job_by_key(job.uid, job.key) {
             if let Some(seq) = self.unsynced_submissions.seq_of(|(_, job)| *job == id) {
                 self.unsynced_submissions.push(seq, (request, id));
-            } else if let Some(entry) = self.tables.jobs().require_entry(id) {
-                out.push(ClusterAction::Accepted { request, job: id, uuid: entry.uuid });
+            } else {
+                out.push(ClusterAction::Accepted { request, job: id, uuid: self.tables.jobs[id].uuid });
             }
             return;
         }
@@ -217,9 +218,9 @@ impl Cluster {
                 return;
             }
         };
-        let done_steps = done_steps_of_previous_run(self.tables.jobs(), job.uuid);
-        if let Some(previous) = self.tables.jobs().job_by_uuid(job.uuid)
-            && matches!(self.tables.jobs().get(previous), Some(view) if view.uid() == job.uid && view.status().is_some())
+        let done_steps = done_steps_of_previous_run(&self.tables, job.uuid);
+        if let Some(previous) = self.tables.job_by_uuid(job.uuid)
+            && matches!(self.tables.job(previous), Some(view) if view.uid() == job.uid && view.status().is_some())
             && !self.tables.allocations.has_any(previous)
         {
             self.dependencies.end_waits_for_epilogs(&mut self.tables.effects(out), previous);
@@ -236,7 +237,7 @@ impl Cluster {
         }
         self.unsynced_submissions.push(self.tables.journal.seq(), (request, id));
         match decoded {
-            DecodedSubmission::Small(spec) if self.tables.jobs().can_stay_undecoded(&spec, waits) => {
+            DecodedSubmission::Small(spec) if self.tables.can_stay_undecoded(&spec, waits) => {
                 self.add_undecoded_job(now, id)
             }
             DecodedSubmission::Small(spec) => self.start_job(now, id, Job::new(*spec), out),
@@ -267,7 +268,7 @@ impl Cluster {
         self.end_suspension(now, Target::whole(id), out);
         stop_notes::on_step_stopping(&mut self.tables, id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
-        let request = abandon_merge(self.tables.jobs(), id, Some(reason));
+        let request = abandon_merge(&self.tables, id, Some(reason));
         self.perform(now, request, out);
     }
 }

@@ -6,15 +6,13 @@ use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict::time_limit_ns;
-use crate::cluster::{
-    Admission, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Refusal, Tables,
-};
+use crate::cluster::{Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, Refusal, Tables};
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::{Change, ExpectedShape, PolicyChange, SchedulingInfo};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Admission<'_> {
-    fn readmit_job(self, job: &mut JobSubmission) -> Result<(), String> {
+impl Tables {
+    fn readmit_job(&self, job: &mut JobSubmission) -> Result<(), String> {
         let options = &job.decoded.spec().options;
         let limit_ns = time_limit_ns(&job.resource_request);
         let queue = self.apply_queue_policy(job.uid, &mut job.resource_request, options)?;
@@ -36,7 +34,7 @@ pub(super) fn transfer_job(
     change: &mut Change,
     out: &mut Vec<ClusterAction>,
 ) -> Result<(), String> {
-    let Some(entry) = tables.jobs().require_entry(id) else { return Ok(()) };
+    let entry = &tables.jobs[id];
     let old = &entry.resource_request;
     let had_policy = old.policy.is_some();
     let Some(named) = &change.ticket else {
@@ -69,15 +67,15 @@ pub(crate) fn changed_job_as_submission(
     change: &Change,
     named: &SchedulingInfo,
 ) -> Result<JobSubmission, String> {
-    let entry = tables.durable.jobs.get(&id).ok_or("there is no such job")?;
-    if let Some(outer) = tables.jobs().allocation_of(id)
+    let entry = tables.jobs.get(id).ok_or("there is no such job")?;
+    if let Some(outer) = tables.allocation_of(id)
         && outer != id
     {
         return Err(format!(
             "it has the queue and account of its allocation {outer}: change that job instead"
         ));
     }
-    let spec = tables.jobs().spec_of(id).ok_or("its record cannot be read")?.into_owned();
+    let spec = tables.spec_of(id).ok_or("its record cannot be read")?.into_owned();
     let mut resource_request = entry.resource_request.clone();
     // The new queue has to admit the job's own time limit, and not the length of its gap.
     if let Some(gap) = &entry.incidents().moves.gap {
@@ -112,12 +110,12 @@ pub(crate) fn changed_job_as_submission(
         decoded: DecodedSubmission::Small(Box::new(spec)),
     };
     // As at a submission, a job that may still choose leaves out the queues whose limits it exceeds.
-    let may_choose = tables.jobs().is_queue_undecided(id) || lists_queues;
+    let may_choose = tables.is_queue_undecided(id) || lists_queues;
     multi_queue::retain_admitting_queues(tables, &mut job, |tables, job| {
-        tables.admission().readmit_job(job)?;
+        tables.readmit_job(job)?;
         if may_choose { check_size_limits(tables, job) } else { Ok(()) }
     })?;
-    tables.admission().readmit_job(&mut job)?;
+    tables.readmit_job(&mut job)?;
     Ok(job)
 }
 
@@ -125,10 +123,10 @@ pub(crate) fn changed_job_as_submission(
 pub(crate) fn check_size_limits(tables: &mut Tables, job: &JobSubmission) -> Result<(), String> {
     let subqueue = tables.queue_index.ensure_subqueue(job.uid, &job.resource_request);
     let subqueue = tables.queue_index.subqueue(subqueue);
-    let mut demand = tables.admission().demand_on_limits(job, subqueue.queue);
+    let mut demand = tables.demand_on_limits(job, subqueue.queue);
     demand.queued = QueuedAmounts::default();
     tables.queue_index.check_limits(&subqueue.rules.limits, &demand)?;
-    tables.admission().check_nodes_within_limits(job, &subqueue.rules.limits)
+    tables.check_nodes_within_limits(job, &subqueue.rules.limits)
 }
 
 /// Checks a moved job against the limits that did not apply to it before. `arrived` holds, by group, the jobs that were
@@ -151,13 +149,12 @@ fn check_destination_limits(
         check_size_limits(tables, job)?;
     }
     let index = &tables.queue_index;
-    let admission = tables.admission();
     let subqueue = index.subqueue(at);
     if index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
-        admission.check_queue_accepts_jobs(subqueue.queue)?;
+        tables.check_queue_accepts_jobs(subqueue.queue)?;
     }
     for (subtask, seconds) in tables.durable.tasks.limits_of(id) {
-        let has_ended = matches!(tables.jobs().decoded_job(id), Some(job) if !matches!(job.durable().subtasks[subtask.index()].phase, SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing));
+        let has_ended = matches!(tables.decoded_job(id), Some(job) if !matches!(job.durable().subtasks[subtask.index()].phase, SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing));
         let limit_ns = Some(u64::from(seconds) * SECOND_NS).filter(|ns| *ns > 0);
         if let Err(why) = index.policy().check_time_limit(membership, limit_ns)
             && !has_ended
@@ -165,7 +162,7 @@ fn check_destination_limits(
             return Err(format!("a task has a time limit of its own, and {why}"));
         }
     }
-    let mut demand = admission.demand_on_limits(job, subqueue.queue);
+    let mut demand = tables.demand_on_limits(job, subqueue.queue);
     if let Some(indexed) = index.job(id) {
         demand.queued.submitted = indexed.queued.submitted;
     }
@@ -180,7 +177,7 @@ fn check_destination_limits(
     for group in new_groups {
         arrived.entry(group).or_default().replace(&QueuedAmounts::default(), &demand.queued);
     }
-    match index.exhausted_budget(subqueue, || tables.queues().needs_gpus(id)) {
+    match index.exhausted_budget(subqueue, || tables.needs_gpus(id)) {
         Some(budget) => Err(budget.text),
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Queued jobs are stored as their submitted bytes; a job's state machine is created when it is close to being
 //! scheduled. So a hundred thousand queued jobs take little memory, no records, and no time at a scheduler restart.
 
-use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
 use dc_job::job::{Job, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::ResourceRequest;
@@ -14,30 +14,27 @@ pub type DecodeSpecFn = fn(&ResourceRequest, &[u8]) -> Option<JobSpec>;
 /// the next pass.
 const DECODE_AHEAD_SUBTASKS_MAX: usize = 10_000;
 
-impl<'a> Jobs<'a> {
+impl Tables {
     /// Whether a small submitted job may stay undecoded. A job with nothing to compute may not: it ends at once, unless
     /// it waits for other jobs.
-    pub(super) fn can_stay_undecoded(self, spec: &JobSpec, waits: bool) -> bool {
+    pub(super) fn can_stay_undecoded(&self, spec: &JobSpec, waits: bool) -> bool {
         self.jobs.spec_decoder().is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
     }
 
     /// The spec of a job, which is decoded for the caller if need be.
-    pub(crate) fn spec_of(self, id: JobId) -> Option<Cow<'a, JobSpec>> {
+    pub(crate) fn spec_of(&self, id: JobId) -> Option<Cow<'_, JobSpec>> {
         if let Some(job) = self.decoded_job(id) {
             return Some(Cow::Borrowed(job.spec()));
         }
-        let entry = self.durable.jobs.get(&id)?;
+        let entry = self.jobs.get(id)?;
         let decode_spec = self.jobs.spec_decoder()?;
         let spec = decode_spec(&entry.resource_request, &entry.record.bytes())?;
         Some(Cow::Owned(self.with_present_size(id, spec)))
     }
-}
 
-impl Tables {
     pub(crate) fn enqueue_undecoded_job(&mut self, id: JobId) {
-        if let Some(live) = self.jobs.require_live_mut(id) {
-            live.needs_cores = true;
-        }
+        let live = &mut self.jobs[id].live;
+        live.needs_cores = true;
         self.jobs.mark_pending_undecoded(id);
     }
 }
@@ -59,7 +56,7 @@ impl Cluster {
             && let Some(id) = self.tables.jobs.first_undecoded()
         {
             self.ensure_job_decoded(now, id, out);
-            if let Some(job) = self.tables.jobs().decoded_job(id) {
+            if let Some(job) = self.tables.decoded_job(id) {
                 subtasks += job.spec().needs.len();
             }
         }
@@ -76,12 +73,11 @@ impl Cluster {
             }
         }
         jobs.clear_pending(id);
-        let spec = self.tables.jobs().spec_of(id).map(Cow::into_owned);
-        let Some(live) = self.tables.jobs.require_live_mut(id) else { return };
-        live.needs_cores = false;
+        let spec = self.tables.spec_of(id).map(Cow::into_owned);
+        self.tables.jobs[id].live.needs_cores = false;
         let Some(spec) = spec else { return };
-        self.tables.durable.complete_kind(id, &spec);
-        live.set_job(Job::new(spec));
+        self.tables.complete_kind(id, &spec);
+        self.tables.jobs[id].live.set_job(Job::new(spec));
         self.step_job(now, id, JobEvent::Begin, out);
     }
 }

@@ -7,34 +7,32 @@ use crate::cluster::jobs::step;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
-use crate::cluster::{
-    Admission, Allocations, Cluster, ClusterAction, JobId, Jobs, NodeId, RunId, Tables, Target,
-};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, RunId, Tables, Target};
 use dc_model::cluster::{ClusterRecord, NodeHolding};
 use dc_model::{StopReason, Tick};
 
 /// Stop reason for the jobs of a released allocation: as by SIGTERM.
 pub(crate) const STOPPED_BY_SIGTERM: StopReason = StopReason::Signal(15);
 
-impl Jobs<'_> {
+impl Tables {
     /// The allocation that a job runs in. A script's allocation has the script's job number.
-    pub(crate) fn allocation_of(self, id: JobId) -> Option<JobId> {
-        let request = &self.durable.jobs.get(&id)?.resource_request;
+    pub(crate) fn allocation_of(&self, id: JobId) -> Option<JobId> {
+        let request = &self.jobs.get(id)?.resource_request;
         if request.own_allocation.is_some() { Some(id) } else { request.allocation }
     }
 
     /// The other job in which a job runs: the script or array of a step or a nested job, or the job of a gather.
-    pub(crate) fn outer_job(self, id: JobId) -> Option<JobId> {
-        self.allocation_of(id).filter(|outer| *outer != id && self.durable.jobs.contains_key(outer))
+    pub(crate) fn outer_job(&self, id: JobId) -> Option<JobId> {
+        self.allocation_of(id).filter(|outer| *outer != id && self.jobs.contains(*outer))
     }
 
     /// Whether `id` is an allocation that waits for nodes.
-    pub(crate) fn is_waiting_for_nodes(self, id: JobId) -> bool {
+    pub(crate) fn is_waiting_for_nodes(&self, id: JobId) -> bool {
         matches!(self.durable.allocations.get(&id), Some(allocation) if allocation.missing_node_count() > 0)
     }
 
     /// The memory that a script needs on each node, or another job for its next subtask.
-    pub(crate) fn requested_memory_bytes(self, id: JobId) -> u64 {
+    pub(crate) fn requested_memory_bytes(&self, id: JobId) -> u64 {
         if let Some(live) = self.jobs.live(id)
             && live.job.is_some()
             && !self.is_waiting_for_nodes(id)
@@ -44,39 +42,33 @@ impl Jobs<'_> {
                 None => live.mem_bytes_max,
             };
         }
-        match self.durable.jobs.get(&id) {
+        match self.jobs.get(id) {
             Some(entry) => entry.resource_request.scheduling.mem_bytes,
             None => 0,
         }
     }
-}
 
-impl Allocations<'_> {
     /// Whether a job takes its cores from an allocation. False for a script whose own allocation still waits for nodes.
-    pub(crate) fn is_inside_allocation(self, id: JobId) -> bool {
-        let jobs = self.tables.jobs();
-        let Some(allocation) = jobs.allocation_of(id) else { return false };
-        allocation != id || !jobs.is_waiting_for_nodes(id) || self.is_moving_placeholder(id)
+    pub(crate) fn is_inside_allocation(&self, id: JobId) -> bool {
+        let Some(allocation) = self.allocation_of(id) else { return false };
+        allocation != id || !self.is_waiting_for_nodes(id) || self.is_moving_placeholder(id)
     }
 
     /// Whether `id` is a running allocation that has lost nodes.
-    pub(crate) fn needs_replacement_node(self, id: JobId) -> bool {
-        let Some(allocation) = self.tables.durable.allocations.get(&id) else { return false };
+    pub(crate) fn needs_replacement_node(&self, id: JobId) -> bool {
+        let Some(allocation) = self.durable.allocations.get(&id) else { return false };
         allocation.started_at.is_some() && allocation.missing_node_count() > 0
     }
 
-    fn is_past_time_limit(self, now: Tick, id: JobId) -> bool {
-        let Some(allocation) = self.tables.durable.allocations.get(&id) else { return false };
+    fn is_past_time_limit(&self, now: Tick, id: JobId) -> bool {
+        let Some(allocation) = self.durable.allocations.get(&id) else { return false };
         matches!(allocation.time_limit_deadline(), Some(due) if due <= now)
     }
-}
 
-impl Admission<'_> {
     /// Checks that the allocation exists, belongs to this user and is not being freed. A script that awaits its rerun
     /// accepts no job either: a late job of its last run would run beside the next.
-    pub(crate) fn check_allocation_accepts_jobs(self, id: JobId, uid: u32) -> Result<(), String> {
-        let jobs = self.tables.jobs();
-        let accepts_jobs = match self.tables.durable.allocations.get(&id) {
+    pub(crate) fn check_allocation_accepts_jobs(&self, id: JobId, uid: u32) -> Result<(), String> {
+        let accepts_jobs = match self.durable.allocations.get(&id) {
             Some(allocation) if allocation.uid != uid => {
                 return Err(format!(
                     "allocation {id} is another user's: unset DC_ALLOCATION to submit a job of its own"
@@ -84,11 +76,11 @@ impl Admission<'_> {
             }
             Some(allocation) => {
                 // After a crash of the scheduler, a rerun may have started without a record of its launch.
-                let is_between_runs = jobs.awaits_rerun(id) && !jobs.has_active_attempts(id);
-                !allocation.is_freed && !jobs.is_being_requeued(id) && !is_between_runs
+                let is_between_runs = self.awaits_rerun(id) && !self.has_active_attempts(id);
+                !allocation.is_freed && !self.is_being_requeued(id) && !is_between_runs
             }
             None => {
-                matches!(jobs.get(id), Some(array) if array.uid() == uid) && jobs.has_task_allocations(id)
+                matches!(self.job(id), Some(array) if array.uid() == uid) && self.has_task_allocations(id)
             }
         };
         if !accepts_jobs {
@@ -98,9 +90,7 @@ impl Admission<'_> {
         }
         Ok(())
     }
-}
 
-impl Tables {
     pub(crate) fn set_allocation_deadline(&mut self, id: JobId) {
         if let Some(allocation) = self.durable.allocations.get(&id)
             && !allocation.is_freed
@@ -125,23 +115,23 @@ pub(crate) fn place_allocation(
     let node_count = allocation.node_count() as u32;
     let held_count = allocation.cpus_by_node.len() as u32;
     if allocation.missing_node_count() == 0
-        || matches!(tables.durable.jobs.get(&id), Some(script) if script.end.is_some())
+        || matches!(tables.jobs.get(id), Some(script) if script.end.is_some())
     {
         dequeue_allocation(tables, id);
         return true;
     }
-    if tables.jobs().has_lost_client(id) {
+    if tables.has_lost_client(id) {
         return false;
     }
-    let Some(demand) = tables.placement().shape_demand(id) else { return false };
-    let shape = match tables.placement().shape_on_free_nodes(id, &demand, scan_budget) {
-        Some(shape) if !tables.jobs().is_client_absent(id) => shape,
+    let Some(demand) = tables.shape_demand(id) else { return false };
+    let shape = match tables.shape_on_free_nodes(id, &demand, scan_budget) {
+        Some(shape) if !tables.is_client_absent(id) => shape,
         _ => {
             backfill::reserve_shape_for_backfill(tables, id, demand);
             return false;
         }
     };
-    let holdings = tables.placement().pick_holdings(id, &demand, &shape);
+    let holdings = tables.pick_holdings(id, &demand, &shape);
     for NodeHolding { node, cpus, devices, mut share } in holdings {
         share.node_count = if has_started { node_count } else { held_count + share.node_count };
         tables.commit_record(
@@ -179,8 +169,8 @@ pub(crate) fn request_replacement_node(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(allocation) = tables.allocations().own(id) else { return };
-    let is_in_use = allocation.jobs().iter().any(|job| tables.jobs().cores_on(*job, node) > 0);
+    let Some(allocation) = tables.own_allocation(id) else { return };
+    let is_in_use = allocation.jobs().iter().any(|job| tables.cores_on(*job, node) > 0);
     if allocation.holding(node).is_none() || is_in_use {
         return;
     }
@@ -199,10 +189,10 @@ pub(crate) fn recover_allocations(tables: &mut Tables) {
     for id in ids {
         tables.allocations.add_own(id);
         tables.set_allocation_deadline(id);
-        if tables.jobs().is_waiting_for_nodes(id) {
+        if tables.is_waiting_for_nodes(id) {
             tables.jobs.mark_pending(id);
         }
-        if tables.allocations().needs_replacement_node(id) {
+        if tables.needs_replacement_node(id) {
             tables.queue_index.mark_allocation_incomplete(id);
         }
     }
@@ -217,14 +207,13 @@ pub(crate) fn on_allocation_deadline(
     is_uncertain: bool,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let jobs = tables.jobs();
-    if !tables.allocations().is_past_time_limit(now, id)
-        || jobs.is_being_requeued(id)
-        || jobs.continues_after_gap(Target::whole(id))
+    if !tables.is_past_time_limit(now, id)
+        || tables.is_being_requeued(id)
+        || tables.continues_after_gap(Target::whole(id))
     {
         return Vec::new();
     }
-    let has_idle_script = jobs.get(id).is_some() && !jobs.has_active_attempts(id);
+    let has_idle_script = tables.job(id).is_some() && !tables.has_active_attempts(id);
     if is_uncertain || has_idle_script {
         tables.jobs.add_deadline(now + TIME_LIMIT_DEFERRAL_NS, id);
         return Vec::new();
@@ -251,8 +240,8 @@ pub(crate) fn free_allocation(
 
 fn stop_allocation(tables: &Tables, id: JobId, reason: StopReason) -> Vec<Request> {
     let mut requests = Vec::new();
-    let spares_steps = tables.jobs().stops_its_own_steps(id);
-    for job in tables.allocations().jobs_in(id).filter(|job| *job == id || !spares_steps) {
+    let spares_steps = tables.stops_its_own_steps(id);
+    for job in tables.jobs_in(id).filter(|job| *job == id || !spares_steps) {
         let why = match reason {
             StopReason::TimeLimit if job == id => "stopped at its time limit (-t)".to_owned(),
             _ => format!("its allocation {id} has ended"),
@@ -266,21 +255,21 @@ fn stop_allocation(tables: &Tables, id: JobId, reason: StopReason) -> Vec<Reques
 /// Adds a job to its allocation, which lasts until all its jobs have ended.
 pub(crate) fn enter_allocation(tables: &mut Tables, job: JobId) {
     step::register_step(tables, job);
-    let Some(entry) = tables.jobs().require_entry(job) else { return };
+    let entry = &tables.jobs[job];
     let request = &entry.resource_request;
     if let Some(outer) = request.allocation
-        && let Some(task) = tables.allocations().of_task(RunId::new(outer, request.parent_task()))
+        && let Some(task) = tables.allocation_for_task(RunId::new(outer, request.parent_task()))
     {
         tables.allocations.enter(task.key, job);
     }
-    if let Some(id) = tables.jobs().allocation_of(job) {
+    if let Some(id) = tables.allocation_of(job) {
         tables.allocations.enter(AllocationKey::own(id), job);
     }
 }
 
 pub(crate) fn maybe_end_allocation(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     let Some(allocation) = tables.durable.allocations.get(&id) else { return };
-    if !allocation.is_freed || tables.allocations().jobs_in(id).next().is_some() {
+    if !allocation.is_freed || tables.jobs_in(id).next().is_some() {
         return;
     }
     release_allocation_cores(tables, id);
@@ -321,11 +310,11 @@ impl Cluster {
         let freed = self.tables.durable.allocations.iter().filter(|(_, allocation)| allocation.is_freed);
         let freed: Vec<JobId> = freed.map(|(id, _)| *id).collect();
         for id in freed {
-            if self.tables.jobs().is_being_requeued(id) && self.tables.jobs().is_unfinished(id) {
+            if self.tables.is_being_requeued(id) && self.tables.is_unfinished(id) {
                 // The script was requeued at its time limit, and the requeue stops it.
                 continue;
             }
-            let reason = if self.tables.allocations().is_past_time_limit(now, id) {
+            let reason = if self.tables.is_past_time_limit(now, id) {
                 StopReason::TimeLimit
             } else {
                 STOPPED_BY_SIGTERM
@@ -343,9 +332,9 @@ impl Cluster {
         why: &str,
         out: &mut Vec<ClusterAction>,
     ) {
-        let inside: Vec<JobId> = self.tables.allocations().inner_jobs(id).collect();
+        let inside: Vec<JobId> = self.tables.inner_jobs(id).collect();
         for job in inside {
-            if !self.tables.jobs().is_being_stopped(job) {
+            if !self.tables.is_being_stopped(job) {
                 self.stop_job(now, job, STOPPED_BY_SIGTERM, why.to_owned(), out);
             }
         }
@@ -362,7 +351,7 @@ impl Cluster {
             }
             None => self.release_task_allocations(now, job, out),
         }
-        let Some(id) = self.tables.jobs().allocation_of(job) else { return };
+        let Some(id) = self.tables.allocation_of(job) else { return };
         self.tables.allocations.leave(AllocationKey::own(id), job);
         self.dependencies.recheck_held_job(&self.tables, id);
         if id == job {

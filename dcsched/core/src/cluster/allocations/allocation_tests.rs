@@ -128,15 +128,15 @@ fn script_shares_cores_with_its_steps_and_ends_its_allocation() {
     let inside = submit_into(&mut world, 3, &[1; 4], script);
     assert_eq!(world.nodes_of(inside), [a, a, b, b], "the script has none of these cores");
     assert_eq!(world.nodes_of(outside), []);
-    assert_eq!(world.cluster.allocations().allocation_cores(script).collect::<Vec<_>>(), [(a, 2), (b, 2)]);
+    assert_eq!(world.cluster.tables().allocation_cores(script).collect::<Vec<_>>(), [(a, 2), (b, 2)]);
     (0..4).for_each(|subtask| world.end_attempt(inside, subtask, Outcome::Exited(0)));
     assert_eq!(world.nodes_of(outside), [], "held until the script ends");
     let left = submit_into(&mut world, 4, &[1], script);
     world.end_attempt(script, 0, Outcome::Exited(3));
-    assert_eq!(world.cluster.jobs().get(script).unwrap().status(), Some(3));
+    assert_eq!(world.cluster.tables().job(script).unwrap().status(), Some(3));
     assert_eq!(world.nodes_of(outside), [], "what was left in it is being stopped");
     world.end_attempt(left, 0, Outcome::Signalled(15));
-    assert_eq!(world.cluster.jobs().get(left).unwrap().status(), Some(143));
+    assert_eq!(world.cluster.tables().job(left).unwrap().status(), Some(143));
     assert!(world.take_actions().contains(&ClusterAction::AllocationEnded { allocation: script }));
     assert_eq!(world.nodes_of(outside).len(), 1);
     assert_eq!(submit_into(&mut world, 5, &[1], script), JobId::NONE, "it is no more");
@@ -152,7 +152,7 @@ fn a_script_is_neither_forgotten_nor_resumed_before_its_allocation_has_ended() {
     let left = submit_into(&mut world, 2, &[1], script);
     world.end_attempt(script, 0, Outcome::Exited(3));
     world.wait(5 * SECOND);
-    assert_eq!(world.cluster.jobs().get(script).unwrap().status(), Some(3));
+    assert_eq!(world.cluster.tables().job(script).unwrap().status(), Some(3));
     let resumed = crate::cluster::jobs::ended::forget_previous_run(
         &mut world.cluster.tables,
         JobUuid([1; 16]),
@@ -162,7 +162,7 @@ fn a_script_is_neither_forgotten_nor_resumed_before_its_allocation_has_ended() {
     assert!(resumed.unwrap_err().contains("still being stopped"));
     world.end_attempt(left, 0, Outcome::Signalled(15));
     world.wait(SECOND);
-    assert!(world.cluster.jobs().get(script).is_none());
+    assert!(world.cluster.tables().job(script).is_none());
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn script_waiting_for_nodes_can_be_cancelled() {
     assert_eq!(submit_script(&mut world, 4, 3, 1, None), JobId::NONE, "there are two nodes");
     world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
     world.sync();
-    assert_eq!(world.cluster.jobs().get(cancelled).unwrap().status(), Some(143));
+    assert_eq!(world.cluster.tables().job(cancelled).unwrap().status(), Some(143));
     world.end_attempt(before, 0, Outcome::Exited(0));
     assert_eq!(world.nodes_of(script), [a]);
     world.end_attempt(script, 0, Outcome::Exited(0));
@@ -197,7 +197,7 @@ fn a_script_whose_node_is_lost_waits_for_all_its_nodes_again() {
     world.step(ClusterEvent::Heartbeat { node: b, number: 1 });
     world.wait(2 * SECOND);
     assert_eq!(
-        (world.node_state(a), world.cluster.nodes().get(b).unwrap().total_and_used_cores()),
+        (world.node_state(a), world.cluster.tables().node(b).unwrap().total_and_used_cores()),
         ("lost", (2, 0))
     );
     world.launched.clear();
@@ -238,7 +238,7 @@ fn script_is_credited_time_its_step_waited_for_a_lost_node() {
             world.wait(SECOND);
             [a, c].into_iter().for_each(|node| world.step(ClusterEvent::Heartbeat { node, number }));
         }
-        let phase = world.cluster.jobs().get(script).unwrap().phase();
+        let phase = world.cluster.tables().job(script).unwrap().phase();
         assert_eq!(phase == dc_job::job::JobPhase::Running, is_stalled, "{phase:?}");
     }
 }
@@ -282,7 +282,7 @@ fn script_time_limit_stops_script_and_steps() {
     world.wait(10 * SECOND);
     for id in [script, inside] {
         world.end_attempt(id, 0, Outcome::Signalled(15));
-        assert_eq!(world.cluster.jobs().get(id).unwrap().status(), Some(exit::TIME_LIMIT));
+        assert_eq!(world.cluster.tables().job(id).unwrap().status(), Some(exit::TIME_LIMIT));
     }
     let whole = world.submit(3, &[2]);
     assert_eq!(world.nodes_of(whole), [a]);
@@ -310,8 +310,8 @@ fn script_survives_scheduler_restart() {
     let stops =
         world.take_actions().iter().filter(|action| matches!(action, ClusterAction::Stop { .. })).count();
     assert_eq!((stops, world.launched.len()), (0, 0), "all three run on");
-    assert_eq!(world.cluster.jobs().get(inside).unwrap().cores_and_nodes(), (2, 1));
-    assert_eq!(world.cluster.jobs().get(script).unwrap().cores_and_nodes(), (1, 1));
+    assert_eq!(world.cluster.tables().job(inside).unwrap().cores_and_nodes(), (2, 1));
+    assert_eq!(world.cluster.tables().job(script).unwrap().cores_and_nodes(), (1, 1));
     // A scheduler that died between the script's end and the end of its allocation frees the cores.
     before.end_attempt(inside, 0, Outcome::Exited(0));
     before.end_attempt(inside, 1, Outcome::Exited(0));
@@ -332,12 +332,12 @@ fn dcrun_in_a_script_waits_until_the_script_is_reported() {
     let script = submit_script(&mut before, 1, 1, 2, None);
     let request = ResourceRequest { allocation: Some(script), ..ResourceRequest::default() };
     let mut world = TestCluster::from_journal(before.records, 5 * SECOND);
-    assert!(world.cluster.admission().must_step_wait(&request));
+    assert!(world.cluster.tables().must_step_wait(&request));
     let node = world.register("a", 2, 1);
     let held = vec![listed_attempt(0, 1, &[0], 0)];
     world.step(ClusterEvent::AttemptsListed { node, job: JobUuid([1; 16]), starter: 1, held });
     world.step(ClusterEvent::ListingComplete { node });
-    assert!(!world.cluster.admission().must_step_wait(&request));
+    assert!(!world.cluster.tables().must_step_wait(&request));
 }
 
 #[test]

@@ -14,11 +14,9 @@ pub(super) fn carve(tables: &mut Tables, key: AllocationKey, node: NodeId) {
     eligibility::track_taken_resources(tables, node, &ResourceAmount::from_carved_pool(&pool));
     tables.update_free_node(node);
     let Some(allocation) = tables.allocations.get_mut(key) else { return };
-    if key.is_own()
-        && let Some(live_node) = tables.nodes.require_live(node)
-    {
+    if key.is_own() {
         // The script's memory is a limit, and is not counted a second time.
-        allocation.script_pools.insert(node, pool.with_memory(live_node.cores.memory_bytes()));
+        allocation.script_pools.insert(node, pool.with_memory(tables.nodes[node].cores.memory_bytes()));
     }
     allocation.pools.insert(node, pool);
     // A task's occupancy begins with its launch, when the task is known.
@@ -28,7 +26,7 @@ pub(super) fn carve(tables: &mut Tables, key: AllocationKey, node: NodeId) {
 }
 
 fn take_from_node(tables: &mut Tables, key: AllocationKey, node: NodeId) -> Option<NodeCorePool> {
-    let allocation = tables.allocations().by_key(key)?;
+    let allocation = tables.allocation_by_key(key)?;
     if allocation.pools().contains_key(&node) {
         return None;
     }
@@ -38,7 +36,7 @@ fn take_from_node(tables: &mut Tables, key: AllocationKey, node: NodeId) -> Opti
     let mem_bytes = match allocation.entry {
         // An earlier release held the cores' share, and let the script use what it had asked for.
         Some(entry) if !entry.shares.contains_key(&node) => {
-            let asked = match tables.durable.jobs.get(&key.job) {
+            let asked = match tables.jobs.get(key.job) {
                 Some(script) => script.resource_request.scheduling.mem_bytes,
                 None => 0,
             };
@@ -51,7 +49,7 @@ fn take_from_node(tables: &mut Tables, key: AllocationKey, node: NodeId) -> Opti
         return None;
     }
     let devices = held.devices.to_vec();
-    let live_node = tables.nodes.require_live_mut(node)?;
+    let live_node = &mut tables.nodes[node];
     live_node.cores.device_pool.assign_with_cores(&cores, devices);
     live_node.jobs.insert(key.job);
     Some(live_node.cores.carve_with_memory(&cores, mem_bytes))
@@ -63,9 +61,8 @@ pub(super) fn release_node(tables: &mut Tables, id: JobId, node: NodeId) {
     allocation.script_pools.remove(&node);
     let Some(pool) = allocation.pools.remove(&node) else { return };
     end::give_back_to_node(tables, id, node, pool.carved_cores(), pool.memory_bytes());
-    if let Some(live_node) = tables.nodes.require_live_mut(node) {
-        live_node.jobs.remove(&id);
-    }
+    let live_node = &mut tables.nodes[node];
+    live_node.jobs.remove(&id);
     tables.jobs.mark_changed(id);
     tables.update_free_node(node);
 }
@@ -73,7 +70,7 @@ pub(super) fn release_node(tables: &mut Tables, id: JobId, node: NodeId) {
 /// Returns a pool that a task's allocation no longer has to its node.
 pub(super) fn give_back_task_pool(tables: &mut Tables, array: JobId, node: NodeId, pool: &NodeCorePool) {
     end::give_back_to_node(tables, array, node, pool.carved_cores(), pool.memory_bytes());
-    if tables.allocations().allocation_cores_on(array, node) == 0 {
+    if tables.allocation_cores_on(array, node) == 0 {
         tables.remove_job_from_node(array, node);
     }
     tables.update_free_node(node);
@@ -116,7 +113,7 @@ pub(crate) fn drop_node(tables: &mut Tables, node: NodeId) {
 impl Tables {
     /// Removes a job from a node on which it has no cores left.
     pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
-        let holds = self.allocations().allocation_cores_on(id, node) > 0;
+        let holds = self.allocation_cores_on(id, node) > 0;
         let Some(live_node) = self.nodes.live_mut(node) else { return };
         live_node.stop_signals.remove(&id);
         if !holds {

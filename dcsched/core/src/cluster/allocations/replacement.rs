@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 
 /// Makes a running task wait for another node in place of this one, unless one of its jobs still runs there.
 pub(crate) fn give_up_node(tables: &mut Tables, array: JobId, subtask: SubtaskId, node: NodeId) {
-    let Some(task) = tables.allocations().of_subtask(array, subtask) else { return };
-    if task.jobs().iter().any(|job| tables.jobs().cores_on(*job, node) > 0) {
+    let Some(task) = tables.allocation_for_subtask(array, subtask) else { return };
+    if task.jobs().iter().any(|job| tables.cores_on(*job, node) > 0) {
         return;
     }
     let key = task.key;
@@ -32,7 +32,7 @@ pub(crate) fn give_up_node(tables: &mut Tables, array: JobId, subtask: SubtaskId
 pub(crate) fn arrays_with_lost_nodes(tables: &mut Tables) -> BTreeSet<JobId> {
     let mut arrays = BTreeSet::new();
     for key in tables.allocations.incomplete_tasks() {
-        match tables.allocations().by_key(key) {
+        match tables.allocation_by_key(key) {
             Some(task) if !task.is_ending() && task.pools().len() < task.node_count() => {
                 arrays.insert(key.job);
             }
@@ -51,26 +51,25 @@ pub(crate) fn replace_lost_nodes(tables: &mut Tables, array: JobId, out: &mut Ve
 
 /// What a task needs of one node in place of this one.
 fn demand_in_place_of(tables: &Tables, array: JobId, lost: &NodeHolding) -> Option<ShapeDemand> {
-    let mut request = tables.placement().whole_shape_request(array)?;
+    let mut request = tables.whole_shape_request(array)?;
     request.nodes_min = 1;
     request.nodes_max = 1;
     request.tasks = request.tasks.min(lost.share.tasks);
     request.gpus = request.gpus.map_counts(|all| all.min(count_gpus(&lost.devices) as u32));
     request.required_nodes.clear();
-    Some(ShapeDemand::new(request, tables.queues().shape_rules_of(array)))
+    Some(ShapeDemand::new(request, tables.shape_rules_of(array)))
 }
 
 fn replace_one_node(tables: &mut Tables, key: AllocationKey, out: &mut Vec<ClusterAction>) -> Option<()> {
     let array = key.job;
-    let allocation = tables.allocations().by_key(key)?;
+    let allocation = tables.allocation_by_key(key)?;
     let subtask = allocation.target()?.subtask?;
     // A task that has lost its first node runs again.
-    let script = tables.jobs().decoded_job(array)?.running(subtask)?.clone();
+    let script = tables.decoded_job(array)?.running(subtask)?.clone();
     let mut holdings = allocation.task_holdings().to_vec();
     let is_lost = |held: &NodeHolding| {
         let is_up = matches!(tables.durable.nodes.get(&held.node), Some(node) if node.is_up);
-        let is_given_up =
-            tables.nodes().is_node_ready(held.node) && !allocation.pools().contains_key(&held.node);
+        let is_given_up = tables.is_node_ready(held.node) && !allocation.pools().contains_key(&held.node);
         !is_up || is_given_up
     };
     let position = holdings.iter().position(is_lost).filter(|position| *position > 0)?;
@@ -80,9 +79,9 @@ fn replace_one_node(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Clust
     let lost = holdings[position].node;
     tables.pass.exclude_nodes(holdings.iter().map(|held| held.node).filter(|node| *node != lost));
     let mut scan_budget = u32::MAX;
-    let shape = tables.placement().shape_on_free_nodes(array, &demand, &mut scan_budget);
+    let shape = tables.shape_on_free_nodes(array, &demand, &mut scan_budget);
     tables.pass.clear_excluded_nodes();
-    let mut replacement = tables.placement().pick_holdings(array, &demand, &shape?).pop()?;
+    let mut replacement = tables.pick_holdings(array, &demand, &shape?).pop()?;
     replacement.share.node_count = holdings.len() as u32;
     let node = replacement.node;
     holdings[position] = replacement;

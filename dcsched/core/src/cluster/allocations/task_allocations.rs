@@ -12,7 +12,7 @@ use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::state::node_shares::NodeShare;
-use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables, Target};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables, Target};
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::{JobEvent, SubtaskPhase};
 use dc_job::slots::NodeShareSpec;
@@ -24,14 +24,14 @@ use std::collections::BTreeSet;
 
 const SIGKILL: u8 = 9;
 
-impl Jobs<'_> {
-    pub(crate) fn has_task_allocations(self, id: JobId) -> bool {
-        matches!(self.durable.jobs.get(&id), Some(entry) if entry.resource_request.has_task_allocations())
+impl Tables {
+    pub(crate) fn has_task_allocations(&self, id: JobId) -> bool {
+        matches!(self.jobs.get(id), Some(entry) if entry.resource_request.has_task_allocations())
     }
 
     /// The index of the task that has submitted a job which is no step.
-    pub(crate) fn array_task_of(self, id: JobId) -> Option<u32> {
-        self.durable.jobs.get(&id)?.resource_request.array_task
+    pub(crate) fn array_task_of(&self, id: JobId) -> Option<u32> {
+        self.jobs.get(id)?.resource_request.array_task
     }
 }
 
@@ -61,7 +61,7 @@ fn add_script_share(tables: &mut Tables, now: Tick, key: AllocationKey) -> Optio
     let pool = allocation.pools.get(&node)?;
     let core = pool.carved_cores().get(..1)?;
     let topology = pool.sub_topology(core)?;
-    let live = tables.jobs.require_live_mut(key.job)?;
+    let live = &mut tables.jobs[key.job].live;
     let node_share = live.node_shares.add(NodeShare::new(node, core, 0, 0));
     task.script_share = Some(node_share);
     live.first_cores_at.get_or_insert(now);
@@ -84,7 +84,7 @@ pub(crate) fn on_task_launch(
     out: &mut Vec<ClusterAction>,
 ) {
     let is_its = |allocation: &AllocationView<'_>| allocation.script_share() == Some(placement.node_share);
-    let Some(allocation) = tables.allocations().of_job(array).find(is_its) else { return };
+    let Some(allocation) = tables.allocation_for_job(array).find(is_its) else { return };
     let holdings = allocation.task_holdings().to_vec();
     let Some(of_script) = holdings.first() else { return };
     if placement.cpus.is_empty() {
@@ -139,7 +139,7 @@ pub(crate) fn adopt_task(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut joined = None;
-    if let Some(allocation) = tables.allocations().of_subtask(array, subtask)
+    if let Some(allocation) = tables.allocation_for_subtask(array, subtask)
         && let Some(of_script) = allocation.task_holdings().first()
         && of_script.node == node
     {
@@ -198,17 +198,17 @@ impl Cluster {
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> PlacementResult {
-        let Some(demand) = self.tables.placement().shape_demand(id) else { return PlacementResult::NoFit };
-        let Some(live) = self.tables.jobs.require_live(id) else { return PlacementResult::NoFit };
+        let Some(demand) = self.tables.shape_demand(id) else { return PlacementResult::NoFit };
+        let live = &self.tables.jobs[id].live;
         let waiting = live.core_demand().cores;
         let takes_gaps =
-            matches!(self.tables.jobs().get(id), Some(view) if view.resource_request().time_min_ns.is_some());
+            matches!(self.tables.job(id), Some(view) if view.resource_request().time_min_ns.is_some());
         let allowed = match self.tables.pass.eligibility() {
             Some(eligibility) => waiting.min(eligibility.left.runs),
             None => waiting,
         };
         for placed in 0..allowed {
-            let Some(shape) = self.tables.placement().shape_on_free_nodes(id, &demand, scan_budget) else {
+            let Some(shape) = self.tables.shape_on_free_nodes(id, &demand, scan_budget) else {
                 backfill::reserve_shape_for_backfill(&mut self.tables, id, demand);
                 // The other tasks may fit into a gap.
                 if placed > 0 && takes_gaps {
@@ -216,8 +216,8 @@ impl Cluster {
                 }
                 return if placed > 0 { PlacementResult::Placed } else { PlacementResult::NeedsReservation };
             };
-            let mut holdings = self.tables.placement().pick_holdings(id, &demand, &shape);
-            holdings.sort_by_key(|held| hostlist::natural_sort_key(self.tables.nodes().node_name(held.node)));
+            let mut holdings = self.tables.pick_holdings(id, &demand, &shape);
+            holdings.sort_by_key(|held| hostlist::natural_sort_key(self.tables.node_name(held.node)));
             let key = self.tables.allocations.add_task(id, holdings);
             if let Some(task) = self.tables.allocations.task_mut(key) {
                 task.gap_end = self.tables.pass.gap_end();
@@ -241,7 +241,7 @@ impl Cluster {
             return;
         }
         let mut over = Vec::new();
-        for allocation in self.tables.allocations().of_job(array) {
+        for allocation in self.tables.allocation_for_job(array) {
             if !has_script(&self.tables, allocation) {
                 over.push((allocation.key, allocation.jobs().clone()));
             }
@@ -262,7 +262,7 @@ impl Cluster {
             }
             // Most were stopped with the record of their task's end.
             for job in jobs {
-                if !self.tables.jobs().is_being_stopped(job) {
+                if !self.tables.is_being_stopped(job) {
                     let why = format!("its task of array {array} has ended");
                     self.stop_job(now, job, STOPPED_BY_SIGTERM, why, out);
                 }

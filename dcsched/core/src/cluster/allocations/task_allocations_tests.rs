@@ -55,11 +55,11 @@ fn restart(before: &TestCluster) -> TestCluster {
     assert_eq!(read.unwrap().projection(), before.cluster.projection(), "a snapshot has all of it");
     let mut world = TestCluster::from_journal(before.records.clone(), before.now + SECOND);
     world.launched = before.launched.clone();
-    for node in world.cluster.nodes().unreported_nodes().clone() {
+    for node in world.cluster.tables().unreported_nodes().clone() {
         world.register(NODE_NAMES[node.index() - 1], 1, 1);
         for ((id, subtask), (_, attempt, _, rank)) in before.launched.iter().filter(|it| it.1.0 == node) {
             let (job, held) = (
-                before.cluster.jobs().get(*id).unwrap().uuid(),
+                before.cluster.tables().job(*id).unwrap().uuid(),
                 listed_attempt(subtask.0, attempt.0, &[0], rank.0),
             );
             world.step(ClusterEvent::AttemptsListed { node, job, starter: 1, held: vec![held] });
@@ -90,14 +90,14 @@ fn job_of_array_task_runs_on_its_nodes_and_ends_with_the_task() {
             ..request_in_task(array, 0)
         };
         assert_eq!(world.submit_with(5, &[1; 3], wide), JobId::NONE, "its task has two nodes");
-        assert_eq!(world.cluster.allocations().steps_of(array, Some(1)), [second]);
+        assert_eq!(world.cluster.tables().steps_of(array, Some(1)), [second]);
         if restarts {
             world = restart(&world);
         }
         assert!(!is_killed(&world, 2));
         world.end_attempt(array, 0, Outcome::Exited(0));
         assert_eq!((is_killed(&world, 2), is_killed(&world, 3)), (true, false));
-        assert_eq!(world.cluster.jobs().get(waiting).unwrap().status(), Some(137));
+        assert_eq!(world.cluster.tables().job(waiting).unwrap().status(), Some(137));
         assert_eq!(world.submit_with(6, &[1], request_in_task(array, 0)), JobId::NONE, "its task has ended");
     }
 }
@@ -141,7 +141,7 @@ fn a_step_out_of_memory_fails_only_its_own_run_of_a_task() {
         // By the times in its report, the rerun has begun after the end of its step.
         world.wait(5 * SECOND);
         world.end_attempt(array, 0, Outcome::Exited(0));
-        let job = world.cluster.jobs().decoded_job(array).unwrap();
+        let job = world.cluster.tables().decoded_job(array).unwrap();
         assert_eq!(job.durable().subtasks[0].failures, u32::from(lacks_again));
     }
 }

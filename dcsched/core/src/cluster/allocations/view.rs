@@ -3,7 +3,7 @@
 use super::table::{Allocation, AllocationKey, NodePools};
 use crate::cluster::jobs::step::script_subtask;
 use crate::cluster::state::entries::AllocationEntry;
-use crate::cluster::{Allocations, JobId, NodeId, RunId, Target};
+use crate::cluster::{JobId, NodeId, RunId, Tables, Target};
 use dc_model::cluster::{HoldingShare, NodeHolding};
 use dc_model::{CpuSet, GresDevice, SubtaskId};
 use std::collections::BTreeSet;
@@ -114,58 +114,61 @@ impl<'a> AllocationView<'a> {
     }
 }
 
-impl<'a> Allocations<'a> {
-    fn view(self, key: AllocationKey, live: &'a Allocation) -> AllocationView<'a> {
-        let entry =
-            if key.is_own() { self.tables.durable.allocations.get(&key.job).map(Box::as_ref) } else { None };
+impl Tables {
+    fn allocation_view<'a>(&'a self, key: AllocationKey, live: &'a Allocation) -> AllocationView<'a> {
+        let entry = if key.is_own() { self.durable.allocations.get(&key.job).map(Box::as_ref) } else { None };
         AllocationView { key, live, entry }
     }
 
-    pub(super) fn by_key(self, key: AllocationKey) -> Option<AllocationView<'a>> {
-        Some(self.view(key, self.tables.allocations.get(key)?))
+    pub(super) fn allocation_by_key(&self, key: AllocationKey) -> Option<AllocationView<'_>> {
+        Some(self.allocation_view(key, self.allocations.get(key)?))
     }
 
     /// The allocation that is for all of a job.
-    pub(crate) fn own(self, id: JobId) -> Option<AllocationView<'a>> {
-        self.by_key(AllocationKey::own(id))
+    pub(crate) fn own_allocation(&self, id: JobId) -> Option<AllocationView<'_>> {
+        self.allocation_by_key(AllocationKey::own(id))
     }
 
     /// A job's own allocation, or those of its tasks.
-    pub(crate) fn of_job(self, id: JobId) -> impl Iterator<Item = AllocationView<'a>> {
-        self.tables.allocations.of_job(id).map(move |(key, live)| self.view(key, live))
+    pub(crate) fn allocation_for_job(&self, id: JobId) -> impl Iterator<Item = AllocationView<'_>> {
+        self.allocations.of_job(id).map(move |(key, live)| self.allocation_view(key, live))
     }
 
     /// The allocation in which a script or task runs.
-    pub(crate) fn of_run(self, run: RunId) -> Option<AllocationView<'a>> {
-        self.of_task(run).or_else(|| self.own(run.job))
+    pub(crate) fn allocation_for_run(&self, run: RunId) -> Option<AllocationView<'_>> {
+        self.allocation_for_task(run).or_else(|| self.own_allocation(run.job))
     }
 
     /// The allocation that is for this subtask alone.
-    pub(crate) fn of_subtask(self, array: JobId, subtask: SubtaskId) -> Option<AllocationView<'a>> {
-        self.by_key(self.tables.allocations.key_of_subtask(array, subtask)?)
+    pub(crate) fn allocation_for_subtask(
+        &self,
+        array: JobId,
+        subtask: SubtaskId,
+    ) -> Option<AllocationView<'_>> {
+        self.allocation_by_key(self.allocations.key_of_subtask(array, subtask)?)
     }
 
-    pub(super) fn of_task(self, run: RunId) -> Option<AllocationView<'a>> {
-        if !self.tables.allocations.has_bound_tasks() {
+    pub(super) fn allocation_for_task(&self, run: RunId) -> Option<AllocationView<'_>> {
+        if !self.allocations.has_bound_tasks() {
             return None;
         }
-        let subtask = script_subtask(self.tables.jobs().decoded_job(run.job)?, run.task)?;
-        self.of_subtask(run.job, subtask)
+        let subtask = script_subtask(self.decoded_job(run.job)?, run.task)?;
+        self.allocation_for_subtask(run.job, subtask)
     }
 
     /// The unfinished jobs in a job's own allocation, including that job.
-    pub(crate) fn jobs_in(self, id: JobId) -> impl Iterator<Item = JobId> + 'a {
-        let own = self.tables.allocations.get(AllocationKey::own(id));
+    pub(crate) fn jobs_in(&self, id: JobId) -> impl Iterator<Item = JobId> {
+        let own = self.allocations.get(AllocationKey::own(id));
         own.into_iter().flat_map(|own| own.jobs.iter().copied())
     }
 
     /// The unfinished jobs that were submitted into a job's own allocation.
-    pub(crate) fn inner_jobs(self, id: JobId) -> impl Iterator<Item = JobId> + 'a {
+    pub(crate) fn inner_jobs(&self, id: JobId) -> impl Iterator<Item = JobId> {
         self.jobs_in(id).filter(move |inner| *inner != id)
     }
 
     /// Whether a job, or each of its tasks, starts by getting an allocation.
-    pub(crate) fn uses_allocations(self, id: JobId) -> bool {
-        self.tables.durable.allocations.contains_key(&id) || self.tables.jobs().has_task_allocations(id)
+    pub(crate) fn uses_allocations(&self, id: JobId) -> bool {
+        self.durable.allocations.contains_key(&id) || self.has_task_allocations(id)
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn stop_job_on_down_nodes(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    if tables.jobs().is_being_stopped(id) || tables.jobs.is_unreconciled(id) {
+    if tables.is_being_stopped(id) || tables.jobs.is_unreconciled(id) {
         return requests;
     }
     let mut subtasks = Vec::new();
@@ -59,23 +59,20 @@ pub(super) fn stop_job_on_down_nodes(
 }
 
 fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Request {
-    let is_interactive = tables.jobs().kind(id) == Some(JobKind::Interactive);
-    if !is_interactive && !tables.jobs().is_rerun_forbidden(id) {
+    let is_interactive = tables.job_kind(id) == Some(JobKind::Interactive);
+    if !is_interactive && !tables.is_rerun_forbidden(id) {
         return Request::RequeueJob(id);
     }
-    if let Some(live) = tables.jobs.require_live_mut(id) {
-        live.faults_mut().is_node_down = true;
-    }
-    let why =
-        format!("an operator has set {} down, and the job cannot run again", tables.nodes().node_name(node));
+    let live = &mut tables.jobs[id].live;
+    live.faults_mut().is_node_down = true;
+    let why = format!("an operator has set {} down, and the job cannot run again", tables.node_name(node));
     Request::StopJob { job: id, reason: StopReason::Error, why }
 }
 
 /// Whether this is a script or task with `--no-kill` that runs on a node which is not down.
 fn outlives_node(tables: &Tables, target: Target, node: NodeId) -> bool {
     let id = target.job;
-    let jobs = tables.jobs();
-    let Some(view) = jobs.get(id) else { return false };
+    let Some(view) = tables.job(id) else { return false };
     if !view.resource_request().no_kill {
         return false;
     }
@@ -85,9 +82,9 @@ fn outlives_node(tables: &Tables, target: Target, node: NodeId) -> bool {
         return false;
     }
     if let Some(subtask) = target.subtask {
-        return tables.allocations().of_subtask(id, subtask).is_some();
+        return tables.allocation_for_subtask(id, subtask).is_some();
     }
-    jobs.allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
+    tables.allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
 }
 
 /// Takes a down node from a script or task as soon as its steps there have ended, before the next step can get it.
@@ -96,7 +93,7 @@ pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<Clus
     for &node in &tables.durable.control.down {
         let Some(live) = tables.nodes.live(node) else { continue };
         for &id in &live.jobs {
-            for allocation in tables.allocations().of_job(id) {
+            for allocation in tables.allocation_for_job(id) {
                 if allocation.holding(node).is_some() {
                     held.extend(allocation.target().map(|target| (target, node)));
                 }
@@ -104,7 +101,7 @@ pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<Clus
         }
     }
     for (target, node) in held {
-        if !outlives_node(tables, target, node) || tables.jobs().is_being_stopped(target.job) {
+        if !outlives_node(tables, target, node) || tables.is_being_stopped(target.job) {
             continue;
         }
         match target.subtask {
@@ -115,12 +112,11 @@ pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<Clus
 }
 
 fn stop_steps_on_down_node(tables: &Tables, target: Target, node: NodeId) -> Vec<Request> {
-    let jobs = tables.jobs();
     let mut requests = Vec::new();
-    let steps: BTreeSet<JobId> = tables.allocations().jobs_inside(target).into_iter().collect();
+    let steps: BTreeSet<JobId> = tables.jobs_inside(target).into_iter().collect();
     for step in steps {
-        if jobs.cores_on(step, node) > 0 && !jobs.is_being_stopped(step) {
-            let why = format!("an operator has set {} down", tables.nodes().node_name(node));
+        if tables.cores_on(step, node) > 0 && !tables.is_being_stopped(step) {
+            let why = format!("an operator has set {} down", tables.node_name(node));
             requests.push(Request::StopJob { job: step, reason: StopReason::Error, why });
         }
     }
@@ -134,14 +130,13 @@ fn stop_subtasks_of_down_node(
     subtasks: Vec<(SubtaskId, NodeId)>,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let jobs = tables.jobs();
-    let Some(job) = jobs.decoded_job(id) else { return Vec::new() };
+    let Some(job) = tables.decoded_job(id) else { return Vec::new() };
     let mut victims = Vec::new();
     for (subtask, node) in subtasks {
         if let Some(running) = job.running(subtask)
             && job.can_requeue(subtask)
             && !job.is_requeued(subtask, running.attempt)
-            && !jobs.has_lost_step(id, subtask, running.attempt)
+            && !tables.has_lost_step(id, subtask, running.attempt)
         {
             victims.push((subtask, running.attempt, node));
         }
@@ -149,7 +144,7 @@ fn stop_subtasks_of_down_node(
     if victims.is_empty() {
         return Vec::new();
     }
-    if jobs.is_rerun_forbidden(id) && jobs.is_script(id) {
+    if tables.is_rerun_forbidden(id) && tables.is_script(id) {
         // A task that has lost a node is stopped, and ends as node-failed.
         for (subtask, attempt, node) in victims {
             tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
@@ -157,7 +152,7 @@ fn stop_subtasks_of_down_node(
         return step_failure::stop_interrupted_runs(tables, id);
     }
     let subtasks = victims.into_iter().map(|(subtask, ..)| subtask).collect();
-    if jobs.is_rerun_forbidden(id) {
+    if tables.is_rerun_forbidden(id) {
         stop_notes::cancel_tasks(tables, id, subtasks, out)
     } else {
         vec![Request::step(id, [JobEvent::Requeue { subtasks }])]

@@ -1,7 +1,7 @@
 //! Holds of single tasks of an array. A task that runs is held when it next waits.
 
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, Jobs, Tables};
+use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_job::job::is_unfinished;
 use dc_model::SubtaskId;
 use dc_model::cluster::control::ControlRecord;
@@ -12,16 +12,16 @@ use std::collections::BTreeSet;
 /// Keeps a record within the journal's limit.
 pub(super) const TASKS_PER_RECORD_MAX: usize = 65_536;
 
-impl Jobs<'_> {
+impl Tables {
     /// The hold of a task by itself, whatever that of its array.
     #[must_use]
-    pub fn task_hold(self, id: JobId, subtask: SubtaskId) -> Hold {
+    pub fn task_hold(&self, id: JobId, subtask: SubtaskId) -> Hold {
         let Some(held) = self.durable.control.held_tasks.get(&id) else { return Hold::No };
         held.get(&subtask).copied().unwrap_or(Hold::No)
     }
 
     /// The holds of those single tasks of an array that have one: of all, or of these.
-    pub fn task_holds(self, id: JobId, tasks: Option<&Array>) -> impl Iterator<Item = (SubtaskId, Hold)> {
+    pub fn task_holds(&self, id: JobId, tasks: Option<&Array>) -> impl Iterator<Item = (SubtaskId, Hold)> {
         let held = self.durable.control.held_tasks.get(&id);
         let mut named = None;
         if held.is_some() && tasks.is_some() {
@@ -36,7 +36,7 @@ impl Jobs<'_> {
 
     /// The tasks of an array that have not ended: all, or those with these indices.
     #[must_use]
-    pub fn unfinished_tasks(self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
+    pub fn unfinished_tasks(&self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
         let Some(spec) = self.spec_of(id) else { return Vec::new() };
         let Some(array) = &spec.options.array else { return Vec::new() };
         let job = self.decoded_job(id);
@@ -57,7 +57,7 @@ impl Jobs<'_> {
         unfinished
     }
 
-    pub(crate) fn held_tasks_text(self, id: JobId) -> Option<String> {
+    pub(crate) fn held_tasks_text(&self, id: JobId) -> Option<String> {
         self.task_holds(id, None).next()?;
         Some(format!("its waiting tasks are held: dcctl release {id} lets them begin"))
     }
@@ -71,18 +71,17 @@ pub(crate) fn set_task_holds(
     held: Hold,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let jobs = tables.jobs();
-    let of_array = match jobs.get(id) {
+    let of_array = match tables.job(id) {
         Some(view) => view.resource_request().waits.held,
         None => Hold::No,
     };
     let splits_hold = held == Hold::No && of_array != Hold::No;
     if splits_hold {
-        let mut all = jobs.unfinished_tasks(id, None);
-        all.retain(|subtask| jobs.task_hold(id, *subtask) != Hold::ByOperator);
+        let mut all = tables.unfinished_tasks(id, None);
+        all.retain(|subtask| tables.task_hold(id, *subtask) != Hold::ByOperator);
         record_task_holds(tables, id, &all, of_array, out);
     }
-    let named = tables.jobs().unfinished_tasks(id, Some(tasks));
+    let named = tables.unfinished_tasks(id, Some(tasks));
     record_task_holds(tables, id, &named, held, out);
     // Released tasks stay blocked until their dependencies are checked.
     let mut requests = vec![Request::step(id, []), Request::RecheckBlockedTasks(id)];
@@ -95,7 +94,7 @@ pub(crate) fn set_task_holds(
 
 /// Releases the single tasks of an array that is released as a whole.
 pub(crate) fn release_all_tasks(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let held: Vec<_> = tables.jobs().task_holds(id, None).map(|(subtask, _)| subtask).collect();
+    let held: Vec<_> = tables.task_holds(id, None).map(|(subtask, _)| subtask).collect();
     record_task_holds(tables, id, &held, Hold::No, out);
 }
 

@@ -10,7 +10,7 @@ pub(super) mod task_state;
 pub(super) mod tasks;
 
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Nodes, Status, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Status, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState, QueueState, RebootOptions, RebootStage};
 use dc_model::cluster::{ClusterRecord, NodeState};
@@ -62,35 +62,35 @@ pub enum ControlEvent {
     },
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether the end of its connection is the end of a node, since it was ordered to go down. Nothing runs there, so no
     /// lease has to be waited for.
-    pub(crate) fn is_node_going_down(self, node: NodeId) -> bool {
-        let control = &self.tables.durable.control;
+    pub(crate) fn is_node_going_down(&self, node: NodeId) -> bool {
+        let control = &self.durable.control;
         let is_ordered = control.power_of(node) == PowerState::Stopping || control.is_rebooting(node);
-        is_ordered && !self.tables.nodes.is_unreported(node) && self.is_node_empty(node)
+        is_ordered && !self.nodes.is_unreported(node) && self.is_node_empty(node)
     }
 
     /// Whether no job has cores on a node, an epilog to run, or ends that the journal lacks.
-    pub(crate) fn is_node_empty(self, node: NodeId) -> bool {
-        if self.tables.nodes.held_reports().has_node(node) {
+    pub(crate) fn is_node_empty(&self, node: NodeId) -> bool {
+        if self.nodes.held_reports().has_node(node) {
             return false;
         }
-        match self.tables.nodes.live(node) {
+        match self.nodes.live(node) {
             Some(live) => self.is_node_idle(node) && live.outstanding_ends.is_empty(),
             None => true,
         }
     }
 
     /// Whether a node that takes no work is expected to do so again without an operator.
-    pub(crate) fn will_node_return(self, node: NodeId) -> bool {
-        let control = &self.tables.durable.control;
+    pub(crate) fn will_node_return(&self, node: NodeId) -> bool {
+        let control = &self.durable.control;
         let is_away = control.power_of(node) != PowerState::On
             || matches!(control.reboot_stage(node), Some(RebootStage::Draining | RebootStage::Rebooting(_)));
         if !is_away {
             return false;
         }
-        match self.tables.durable.nodes.get(&node) {
+        match self.durable.nodes.get(&node) {
             Some(record) => record.drain_reason.is_none(),
             None => false,
         }
@@ -98,8 +98,8 @@ impl Nodes<'_> {
 
     /// A node's state in lists, where it differs from [`Nodes::node_state`].
     #[must_use]
-    pub fn shown_node_state(self, node: NodeId) -> Option<NodeState> {
-        let control = &self.tables.durable.control;
+    pub fn shown_node_state(&self, node: NodeId) -> Option<NodeState> {
+        let control = &self.durable.control;
         if control.is_rebooting(node) {
             return Some(NodeState::Rebooting);
         }
@@ -190,7 +190,7 @@ impl Cluster {
     pub(crate) fn check_controlled_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         if now >= self.next_node_check && self.node_check_due().is_some() {
             self.next_node_check = now.saturating_add(NODE_CHECK_INTERVAL_NS);
-            for id in self.tables.nodes().jobs_on(self.tables.durable.control.down.iter()) {
+            for id in self.tables.jobs_on(self.tables.durable.control.down.iter()) {
                 let requests = down::stop_job_on_down_nodes(&mut self.tables, id, out);
                 self.perform(now, requests, out);
             }

@@ -1,40 +1,37 @@
 //! The states of queues: that of dc.toml, unless an operator has set another since the file's last changed.
 
-use crate::cluster::{Admission, ClusterAction, PendingReason, Queues, Tables};
+use crate::cluster::{ClusterAction, PendingReason, Tables};
 use dc_model::cluster::control::{ControlRecord, QueueState, QueueStateOverride};
 
-impl Admission<'_> {
-    pub(crate) fn check_queue_accepts_jobs(self, queue: usize) -> Result<(), String> {
-        let queues = self.tables.queues();
-        let state = queues.queue_state(queue);
+impl Tables {
+    pub(crate) fn check_queue_accepts_jobs(&self, queue: usize) -> Result<(), String> {
+        let state = self.queue_state(queue);
         if state.accepts_jobs() {
             return Ok(());
         }
         Err(format!(
             "{} takes no jobs (its state is {}): choose another with -p, or ask an operator",
-            queues.queue_title(queue),
+            self.queue_title(queue),
             state.as_str()
         ))
     }
-}
 
-impl Queues<'_> {
-    pub(crate) fn queue_state(self, queue: usize) -> QueueState {
-        let policy = &self.tables.queue_index.policy().queues[queue];
-        match self.tables.durable.control.queues.get(&policy.name) {
+    pub(crate) fn queue_state(&self, queue: usize) -> QueueState {
+        let policy = &self.queue_index.policy().queues[queue];
+        match self.durable.control.queues.get(&policy.name) {
             Some(set) => set.state,
             None => policy.state,
         }
     }
 
-    fn queue_title(self, queue: usize) -> String {
-        match &*self.tables.queue_index.policy().queues[queue].name {
+    fn queue_title(&self, queue: usize) -> String {
+        match &*self.queue_index.policy().queues[queue].name {
             "" => "the queue".to_owned(),
             name => format!("queue {name}"),
         }
     }
 
-    pub(crate) fn stopped_queue_reason(self, queue: usize) -> Option<PendingReason> {
+    pub(crate) fn stopped_queue_reason(&self, queue: usize) -> Option<PendingReason> {
         let code = match self.queue_state(queue) {
             QueueState::Up | QueueState::Drain => return None,
             QueueState::Down => "PartitionDown",
@@ -80,7 +77,7 @@ pub(crate) fn update_stopped_queues(tables: &mut Tables, out: &mut Vec<ClusterAc
         tables.record_control(ControlRecord::QueueState { queue, set: None }, out);
     }
     let all = 0..tables.queue_index.policy().queues.len();
-    let stopped = all.filter(|queue| !tables.queues().queue_state(*queue).starts_jobs());
+    let stopped = all.filter(|queue| !tables.queue_state(*queue).starts_jobs());
     tables.queue_index.set_stopped_queues(stopped.collect());
     tables.pass.request_pass();
 }

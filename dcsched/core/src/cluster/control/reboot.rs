@@ -3,7 +3,7 @@
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, Effects, NodeId, Nodes, Tables};
+use crate::cluster::{ClusterAction, Effects, NodeId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{
     NodeReboot, PowerState, RebootMode, RebootNextState, RebootOptions, RebootStage,
@@ -53,8 +53,8 @@ impl RebootTimers {
 
     pub(super) fn fail_reboot(&mut self, tables: &Tables, node: NodeId, reason: &str) -> Vec<Request> {
         let mut requests = Vec::new();
-        let Some(RebootStage::Rebooting(boot)) = tables.nodes().reboot_stage(node) else { return requests };
-        let Some(record) = tables.nodes().require_record(node) else { return requests };
+        let Some(RebootStage::Rebooting(boot)) = tables.reboot_stage(node) else { return requests };
+        let record = &tables.durable.nodes[&node];
         let may_set_reason = match &record.drain_reason {
             Some(earlier) => earlier.starts_with(FAILURE_PREFIX),
             None => true,
@@ -68,7 +68,7 @@ impl RebootTimers {
 
     /// Moves a node's reboot to its next stage, if that is due.
     pub(super) fn advance_reboot(&mut self, tables: &Tables, now: Tick, node: NodeId) -> Vec<Request> {
-        let Some(stage) = tables.nodes().reboot_stage(node) else { return Vec::new() };
+        let Some(stage) = tables.reboot_stage(node) else { return Vec::new() };
         let boot = boot_of_ready_node(tables, node);
         let power = tables.durable.control.power_of(node);
         match stage {
@@ -81,7 +81,7 @@ impl RebootTimers {
             }
             RebootStage::Queued | RebootStage::Failed(_) => Vec::new(),
             RebootStage::Draining => {
-                let Some(record) = tables.nodes().require_record(node) else { return Vec::new() };
+                let record = &tables.durable.nodes[&node];
                 if record.is_up {
                     self.reboot_if_empty(tables, now, node, boot)
                 } else {
@@ -104,7 +104,7 @@ impl RebootTimers {
     fn finish_reboot(&mut self, tables: &Tables, node: NodeId) -> Vec<Request> {
         let mut requests = Vec::new();
         let Some(reboot) = tables.durable.control.reboots.get(&node) else { return requests };
-        let Some(record) = tables.nodes().require_record(node) else { return requests };
+        let record = &tables.durable.nodes[&node];
         let RebootOptions { next_state, reason, .. } = reboot.options.clone();
         if next_state == RebootNextState::Down {
             let reason = if reason.is_empty() { "rebooted".to_owned() } else { reason };
@@ -131,7 +131,7 @@ impl RebootTimers {
     ) -> Vec<Request> {
         let mut requests = Vec::new();
         let boot = match boot {
-            Some(boot) if tables.nodes().is_node_empty(node) && tables.nodes.have_all_reported() => boot,
+            Some(boot) if tables.is_node_empty(node) && tables.nodes.have_all_reported() => boot,
             _ => {
                 self.since.remove(&node);
                 return requests;
@@ -152,7 +152,6 @@ impl RebootTimers {
         tables: &Tables,
         staying_work: impl Fn(NodeId) -> usize,
     ) -> Vec<Request> {
-        let nodes = tables.nodes();
         let control = &tables.durable.control;
         let mut taken =
             control.reboots.values().filter(|reboot| reboot.stage != RebootStage::Queued).count() as u32;
@@ -160,10 +159,11 @@ impl RebootTimers {
         for (&node, reboot) in &control.reboots {
             let is_next = reboot.stage == RebootStage::Queued
                 && taken < reboot.options.at_once
-                && nodes.is_node_ready(node)
+                && tables.is_node_ready(node)
                 && control.power_of(node) == PowerState::On
-                && (reboot.options.mode != RebootMode::WhenIdle || nodes.is_node_empty(node));
-            if is_next && let Some(live) = tables.nodes.require_live(node) {
+                && (reboot.options.mode != RebootMode::WhenIdle || tables.is_node_empty(node));
+            if is_next {
+                let live = &tables.nodes[node];
                 let used_cores = live.cores.core_count() - live.cores.free_count();
                 queued.push((staying_work(node), used_cores, node, reboot.options.at_once));
             }
@@ -202,19 +202,19 @@ impl RebootTimers {
     }
 }
 
-impl Nodes<'_> {
+impl Tables {
     #[must_use]
-    pub fn reboot_stage(self, node: NodeId) -> Option<RebootStage> {
-        self.tables.durable.control.reboot_stage(node)
+    pub fn reboot_stage(&self, node: NodeId) -> Option<RebootStage> {
+        self.durable.control.reboot_stage(node)
     }
 
     #[must_use]
-    pub fn is_reboot_pending(self, node: NodeId) -> bool {
+    pub fn is_reboot_pending(&self, node: NodeId) -> bool {
         matches!(self.reboot_stage(node), Some(RebootStage::Queued | RebootStage::Draining))
     }
 
-    pub(crate) fn is_emptied_for_reboot(self, node: NodeId) -> bool {
-        let Some(reboot) = self.tables.durable.control.reboots.get(&node) else { return false };
+    pub(crate) fn is_emptied_for_reboot(&self, node: NodeId) -> bool {
+        let Some(reboot) = self.durable.control.reboots.get(&node) else { return false };
         reboot.stage == RebootStage::Draining && reboot.options.mode == RebootMode::Move
     }
 }
@@ -239,7 +239,7 @@ pub(super) fn order_reboots(tables: &Tables, nodes: &[NodeId], options: &RebootO
 /// The boot ID of a node that is connected, and has listed what it runs.
 fn boot_of_ready_node(tables: &Tables, node: NodeId) -> Option<[u8; 16]> {
     let live = tables.nodes.live(node)?;
-    if tables.nodes().is_node_ready(node) { Some(live.incarnation.boot_id) } else { None }
+    if tables.is_node_ready(node) { Some(live.incarnation.boot_id) } else { None }
 }
 
 /// Whether other nodes are rebooting and no other is ready. The checkpoints that they have left here need a node that
@@ -250,14 +250,14 @@ fn is_last_node_up(tables: &Tables, node: NodeId) -> bool {
         return false;
     }
     let stays_up =
-        |other: NodeId| other != node && tables.nodes().is_node_ready(other) && !control.is_rebooting(other);
+        |other: NodeId| other != node && tables.is_node_ready(other) && !control.is_rebooting(other);
     !tables.nodes.all_live().keys().copied().any(stays_up)
 }
 
 /// Whether a node still runs the boot that its reboot is to end.
 fn is_in_boot_to_end(tables: &Tables, node: NodeId) -> bool {
     let Some(live) = tables.nodes.live(node) else { return false };
-    tables.nodes().reboot_stage(node) == Some(RebootStage::Rebooting(live.incarnation.boot_id))
+    tables.reboot_stage(node) == Some(RebootStage::Rebooting(live.incarnation.boot_id))
 }
 
 pub(super) fn reboot_text(tables: &Tables, node: NodeId) -> Option<String> {
@@ -269,7 +269,7 @@ pub(super) fn reboot_text(tables: &Tables, node: NodeId) -> Option<String> {
         RebootStage::Queued => match failed() {
             Some((other, _)) => format!(
                 "reboots in its turn, which the failed reboot of {} may hold up",
-                tables.nodes().node_name(*other)
+                tables.node_name(*other)
             ),
             None => "reboots in its turn".to_owned(),
         },

@@ -3,45 +3,42 @@
 use super::tasks;
 use crate::cluster::moves::gaps;
 use crate::cluster::request::Request;
-use crate::cluster::{Admission, Cluster, ClusterAction, JobId, Jobs, NodeId, Refusal, Tables, Target};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Refusal, Tables, Target};
 use dc_model::Tick;
 use dc_model::cluster::control::ControlRecord;
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job, or the script that it runs in, is suspended.
     #[must_use]
-    pub fn is_suspended(self, id: JobId) -> bool {
+    pub fn is_suspended(&self, id: JobId) -> bool {
         if self.durable.control.suspended.is_empty() {
             return false;
         }
-        let Some(view) = self.get(id) else { return false };
+        let Some(view) = self.job(id) else { return false };
         view.suspended_since().is_some()
     }
 
     /// A job, and the unfinished jobs in its allocation or in its tasks.
-    fn jobs_suspended_with(self, id: JobId) -> Vec<JobId> {
+    fn jobs_suspended_with(&self, id: JobId) -> Vec<JobId> {
         let mut jobs = Vec::new();
-        for (job, entry) in self.durable.jobs.iter_from(id) {
+        for (job, entry) in self.jobs.iter_from(id) {
             if entry.end.is_none() && (job == id || entry.resource_request.allocation == Some(id)) {
                 jobs.push(job);
             }
         }
         jobs
     }
-}
 
-impl Admission<'_> {
     /// Checks that a job can be suspended, or continued.
-    pub fn check_suspension(self, id: JobId, is_suspended: bool) -> Result<(), Refusal> {
-        let jobs = self.tables.jobs();
-        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}").into()) };
+    pub fn check_suspension(&self, id: JobId, is_suspended: bool) -> Result<(), Refusal> {
+        let Some(view) = self.job(id) else { return Err(format!("there is no job {id}").into()) };
         if view.status().is_some() {
             return Err(format!("job {id} has ended").into());
         }
         if let Some(outer) = view.resource_request().allocation {
             return Err(format!("job {id} runs inside job {outer}: name that one").into());
         }
-        if is_suspended && jobs.is_being_stopped(id) {
+        if is_suspended && self.is_being_stopped(id) {
             return Err(format!("job {id} is ending, and cannot be suspended").into());
         }
         if view.first_launch().is_some() {
@@ -63,14 +60,14 @@ pub(super) fn on_suspend(
 ) -> Vec<Request> {
     let mut requests = Vec::new();
     if is_suspended {
-        if tables.jobs().is_suspended(id) || tables.admission().check_suspension(id, true).is_err() {
+        if tables.is_suspended(id) || tables.check_suspension(id, true).is_err() {
             return requests;
         }
         suspend_job(tables, now, id, out);
     } else {
         requests.push(Request::EndSuspension(Target::whole(id)));
     }
-    for job in tables.jobs().jobs_suspended_with(id) {
+    for job in tables.jobs_suspended_with(id) {
         requests.push(Request::RefreshJob(job));
     }
     requests
@@ -82,14 +79,14 @@ pub(super) fn suspend_job(tables: &mut Tables, now: Tick, id: JobId, out: &mut V
 }
 
 fn order_suspension(tables: &Tables, id: JobId, is_suspended: bool, out: &mut Vec<ClusterAction>) {
-    let mut jobs = tables.jobs().jobs_suspended_with(id);
+    let mut jobs = tables.jobs_suspended_with(id);
     if !is_suspended {
         // A script must not wake up before its steps.
         jobs.reverse();
     }
     for id in jobs {
         let Some(live) = tables.jobs.live(id) else { continue };
-        let Some(entry) = tables.jobs().require_entry(id) else { continue };
+        let entry = &tables.jobs[id];
         for &node in &live.starter_nodes {
             out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended });
         }
@@ -98,7 +95,7 @@ fn order_suspension(tables: &Tables, id: JobId, is_suspended: bool, out: &mut Ve
 
 /// Repeats the last order for a job's starter, whose node has registered.
 pub(crate) fn repeat_suspension(tables: &Tables, node: NodeId, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(entry) = tables.durable.jobs.get(&id) else { return };
+    let Some(entry) = tables.jobs.get(id) else { return };
     let outer = entry.resource_request.allocation.unwrap_or(id);
     let control = &tables.durable.control;
     if control.suspended.contains_key(&id) || control.suspended.contains_key(&outer) {
@@ -116,9 +113,9 @@ impl Cluster {
             self.tables.pass.request_pass();
         }
         if let Some(subtask) = key.subtask {
-            if self.tables.jobs().task_suspended_since(id, subtask).is_some() {
+            if self.tables.task_suspended_since(id, subtask).is_some() {
                 // A script must not wake up before its steps.
-                let inner_jobs = self.tables.allocations().jobs_inside(key);
+                let inner_jobs = self.tables.jobs_inside(key);
                 for &inner in &inner_jobs {
                     self.end_suspension(now, Target::whole(inner), out);
                 }
@@ -130,14 +127,14 @@ impl Cluster {
             }
             return;
         }
-        for subtask in self.tables.jobs().suspended_tasks(id) {
+        for subtask in self.tables.suspended_tasks(id) {
             self.end_suspension(now, Target::subtask(id, subtask), out);
         }
         let Some(Some(since)) = self.tables.durable.control.suspended.get(&id).copied() else { return };
         self.tables.record_control(ControlRecord::Suspended { job: id, since: None }, out);
         order_suspension(&self.tables, id, false, out);
         self.held_launches.on_continued(id);
-        for job in self.tables.jobs().jobs_suspended_with(id) {
+        for job in self.tables.jobs_suspended_with(id) {
             self.downtime.credit_pause(&mut self.tables.effects(out), now, job, since..now);
             self.tables.restart_orphan_deadline(now, job);
         }

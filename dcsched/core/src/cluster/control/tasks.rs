@@ -5,7 +5,7 @@ use crate::cluster::priority::charge::UsageRates;
 use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{Admission, ClusterAction, JobId, Jobs, NodeId, Refusal, Tables, Target};
+use crate::cluster::{ClusterAction, JobId, NodeId, Refusal, Tables, Target};
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::control::{ControlRecord, TaskChange};
@@ -21,8 +21,8 @@ fn limit_ns(seconds: u32) -> Option<u64> {
     if seconds > 0 { Some(u64::from(seconds) * SECOND_NS) } else { None }
 }
 
-fn task_phase(jobs: Jobs<'_>, id: JobId, subtask: SubtaskId) -> SubtaskPhase {
-    match jobs.decoded_job(id).and_then(|job| job.durable().subtasks.get(subtask.index())) {
+fn task_phase(tables: &Tables, id: JobId, subtask: SubtaskId) -> SubtaskPhase {
+    match tables.decoded_job(id).and_then(|job| job.durable().subtasks.get(subtask.index())) {
         Some(entry) => entry.phase,
         None => SubtaskPhase::Waiting,
     }
@@ -30,31 +30,31 @@ fn task_phase(jobs: Jobs<'_>, id: JobId, subtask: SubtaskId) -> SubtaskPhase {
 
 /// Whether a job runs in a task that is suspended by itself. Such a job may have been submitted since, as by
 /// `srun --jobid`.
-pub(crate) fn is_in_suspended_task(jobs: Jobs<'_>, request: &ResourceRequest) -> bool {
+pub(crate) fn is_in_suspended_task(tables: &Tables, request: &ResourceRequest) -> bool {
     if let Some(script) = request.allocation
         && let Some(index) = request.parent_task()
-        && let Some(array) = jobs.decoded_array(script)
+        && let Some(array) = tables.decoded_array(script)
         && let Some(subtask) = array.subtask(index)
     {
-        return jobs.task_suspended_since(script, subtask).is_some();
+        return tables.task_suspended_since(script, subtask).is_some();
     }
     false
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// The time limit of a task without its gap, in seconds; 0: none.
-    pub(crate) fn whole_task_limit_s(self, id: JobId, subtask: SubtaskId) -> u32 {
+    pub(crate) fn whole_task_limit_s(&self, id: JobId, subtask: SubtaskId) -> u32 {
         if let Some(seconds) = self.durable.tasks.limit_s(id, subtask) {
             return seconds;
         }
-        let Some(view) = self.get(id) else { return 0 };
+        let Some(view) = self.job(id) else { return 0 };
         let as_submitted = view.job().and_then(|job| job.spec().options.failure.subtask_time_s);
         view.resource_request().task_time_s.or(as_submitted).unwrap_or(0)
     }
 
     /// The time limit of a task that has one of its own or runs in a gap, in seconds; 0: none.
     #[must_use]
-    pub fn own_task_limit_s(self, id: JobId, subtask: SubtaskId) -> Option<u32> {
+    pub fn own_task_limit_s(&self, id: JobId, subtask: SubtaskId) -> Option<u32> {
         let Some(gap) = self.durable.tasks.run(id, subtask).and_then(|run| run.gap) else {
             return self.durable.tasks.limit_s(id, subtask);
         };
@@ -63,14 +63,14 @@ impl Jobs<'_> {
 
     /// The time limit of a task of a decoded array, as users see it, in seconds; 0: none.
     #[must_use]
-    pub fn task_limit_s(self, id: JobId, subtask: SubtaskId) -> u32 {
+    pub fn task_limit_s(&self, id: JobId, subtask: SubtaskId) -> u32 {
         self.own_task_limit_s(id, subtask).unwrap_or_else(|| self.whole_task_limit_s(id, subtask))
     }
 
     /// The longest time limit among the running tasks of an array, or among those that wait, in ns. `of_array` is the
     /// limit of the tasks that have none of their own.
     pub(crate) fn longest_task_limit_ns(
-        self,
+        &self,
         id: JobId,
         of_array: Option<u64>,
         running: bool,
@@ -90,7 +90,7 @@ impl Jobs<'_> {
     }
 
     /// The time limit of a running task, in ns.
-    pub(crate) fn task_limit_ns(self, id: JobId, subtask: SubtaskId, of_array: Option<u64>) -> Option<u64> {
+    pub(crate) fn task_limit_ns(&self, id: JobId, subtask: SubtaskId, of_array: Option<u64>) -> Option<u64> {
         match self.own_task_limit_s(id, subtask) {
             Some(seconds) => limit_ns(seconds),
             None => of_array,
@@ -99,20 +99,20 @@ impl Jobs<'_> {
 
     /// Since when an operator has suspended this task by itself.
     #[must_use]
-    pub fn task_suspended_since(self, id: JobId, subtask: SubtaskId) -> Option<Tick> {
+    pub fn task_suspended_since(&self, id: JobId, subtask: SubtaskId) -> Option<Tick> {
         self.durable.tasks.run(id, subtask)?.suspended_since
     }
 
     /// The tasks of an array that are suspended by themselves.
     #[must_use]
-    pub fn suspended_tasks(self, id: JobId) -> Vec<SubtaskId> {
+    pub fn suspended_tasks(&self, id: JobId) -> Vec<SubtaskId> {
         let suspended = self.durable.tasks.runs_of(id).filter(|(_, run)| run.suspended_since.is_some());
         suspended.map(|(subtask, _)| subtask).collect()
     }
 
     /// The order that gives a running task's starter its present settings, and the node of that starter.
     #[must_use]
-    pub fn task_order(self, id: JobId, subtask: SubtaskId) -> Option<(NodeId, TaskOrder)> {
+    pub fn task_order(&self, id: JobId, subtask: SubtaskId) -> Option<(NodeId, TaskOrder)> {
         let entry = self.decoded_job(id)?.durable().subtasks.get(subtask.index())?;
         if entry.phase != SubtaskPhase::Computing {
             return None;
@@ -125,7 +125,7 @@ impl Jobs<'_> {
         };
         let is_suspended = self.task_suspended_since(id, subtask).is_some();
         let attempt = entry.attempt;
-        let has_killed_step = self.get(id)?.step_history().restarted_attempts(subtask).contains(&attempt);
+        let has_killed_step = self.job(id)?.step_history().restarted_attempts(subtask).contains(&attempt);
         Some((
             NodeId(entry.node),
             TaskOrder { subtask, attempt, time_limit_s, is_suspended, has_killed_step },
@@ -134,50 +134,45 @@ impl Jobs<'_> {
 
     /// The orders for all running tasks of an array that have settings of their own.
     #[must_use]
-    pub fn task_orders(self, id: JobId) -> Vec<(NodeId, TaskOrder)> {
+    pub fn task_orders(&self, id: JobId) -> Vec<(NodeId, TaskOrder)> {
         let tasks = &self.durable.tasks;
         let mut subtasks: BTreeSet<SubtaskId> = tasks.limits_of(id).map(|(subtask, _)| subtask).collect();
         subtasks.extend(tasks.runs_of(id).map(|(subtask, _)| subtask));
         subtasks.into_iter().filter_map(|subtask| self.task_order(id, subtask)).collect()
     }
-}
 
-impl Admission<'_> {
-    pub(crate) fn check_task_time_limit(self, id: JobId, tasks: &Array, seconds: u32) -> Result<(), String> {
-        let jobs = self.tables.jobs();
-        let named = jobs.unfinished_tasks(id, Some(tasks));
-        let others =
-            self.tables.durable.tasks.limits_of(id).filter(|(own, _)| named.binary_search(own).is_err());
+    pub(crate) fn check_task_time_limit(&self, id: JobId, tasks: &Array, seconds: u32) -> Result<(), String> {
+        let named = self.unfinished_tasks(id, Some(tasks));
+        let others = self.durable.tasks.limits_of(id).filter(|(own, _)| named.binary_search(own).is_err());
         if named.len() + others.count() > OWN_LIMITS_MAX {
             return Err(format!(
                 "at most {OWN_LIMITS_MAX} tasks have time limits of their own: change the whole array, as {id}"
             ));
         }
         // An operator may extend a run beyond what its queue allows.
-        if named.iter().any(|subtask| task_phase(jobs, id, *subtask) != SubtaskPhase::Computing) {
+        if named.iter().any(|subtask| task_phase(self, id, *subtask) != SubtaskPhase::Computing) {
             self.check_time_limit(id, limit_ns(seconds).unwrap_or(0))?;
         }
         Ok(())
     }
 
     /// Checks that tasks can be suspended, or continued. Returns those of them that run or are suspended.
-    pub fn check_task_suspension(self, id: JobId, tasks: &Array) -> Result<Vec<SubtaskId>, Refusal> {
-        let jobs = self.tables.jobs();
-        let Some(view) = jobs.get(id) else { return Err(format!("there is no job {id}").into()) };
+    pub fn check_task_suspension(&self, id: JobId, tasks: &Array) -> Result<Vec<SubtaskId>, Refusal> {
+        let Some(view) = self.job(id) else { return Err(format!("there is no job {id}").into()) };
         if view.status().is_some() {
             return Err(format!("job {id} has ended").into());
         }
-        if view.phase() != JobPhase::New && jobs.is_being_stopped(id) {
+        if view.phase() != JobPhase::New && self.is_being_stopped(id) {
             return Err(format!("job {id} is ending").into());
         }
         if view.resource_request().own_allocation.is_some() {
             return Err(format!("job {id} has one allocation: name all of it, as {id}").into());
         }
-        let mut running = jobs.running_tasks(id, tasks);
+        let mut running = self.running_tasks(id, tasks);
         // A task that was suspended in its prolog waits for cores again after a restart of a daemon.
-        let mut suspended = jobs.suspended_tasks(id);
+        let mut suspended = self.suspended_tasks(id);
         let unfinished =
-            if suspended.is_empty() { Vec::new() } else { jobs.unfinished_tasks(id, Some(tasks)) };
+            if suspended.is_empty() { Vec::new() } else { self.unfinished_tasks(id, Some(tasks)) };
         suspended.retain(|subtask| unfinished.binary_search(subtask).is_ok());
         running.extend(suspended);
         running.sort_unstable();
@@ -215,10 +210,10 @@ pub(crate) fn change_tasks(
         | TaskChange::Requeued
         | TaskChange::RunEnded => false,
     };
-    if needs_order && let Some(entry) = tables.jobs().require_entry(job) {
+    if needs_order {
         for subtask in subtasks {
-            if let Some((node, order)) = tables.jobs().task_order(job, subtask) {
-                out.push(ClusterAction::UpdateTask { node, job: entry.uuid, order });
+            if let Some((node, order)) = tables.task_order(job, subtask) {
+                out.push(ClusterAction::UpdateTask { node, job: tables.jobs[job].uuid, order });
             }
         }
     }
@@ -245,8 +240,8 @@ pub(super) fn on_suspend_tasks(
     is_suspended: bool,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let Ok(named) = tables.admission().check_task_suspension(id, tasks) else { return Vec::new() };
-    match (is_suspended, tables.jobs().is_suspended(id)) {
+    let Ok(named) = tables.check_task_suspension(id, tasks) else { return Vec::new() };
+    match (is_suspended, tables.is_suspended(id)) {
         (true, true) => Vec::new(),
         (true, false) => suspend_tasks(tables, now, id, named, out),
         (false, false) => {
@@ -264,8 +259,8 @@ pub(crate) fn continue_tasks_of_suspended_array(
     named: &[SubtaskId],
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let Some(array) = tables.jobs().decoded_array(id) else { return Vec::new() };
-    let mut others = tables.jobs().running_tasks(id, array);
+    let Some(array) = tables.decoded_array(id) else { return Vec::new() };
+    let mut others = tables.running_tasks(id, array);
     others.retain(|subtask| named.binary_search(subtask).is_err());
     let mut requests = suspend::on_suspend(tables, now, id, false, out);
     requests.push(Request::SuspendTasks { job: id, subtasks: others });
@@ -280,13 +275,13 @@ pub(crate) fn suspend_tasks(
     mut subtasks: Vec<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    subtasks.retain(|subtask| tables.jobs().task_suspended_since(id, *subtask).is_none());
+    subtasks.retain(|subtask| tables.task_suspended_since(id, *subtask).is_none());
     let mut inner = Vec::new();
     for &subtask in &subtasks {
-        inner.extend(tables.allocations().jobs_inside(Target::subtask(id, subtask)));
+        inner.extend(tables.jobs_inside(Target::subtask(id, subtask)));
     }
     change_tasks(tables, id, subtasks, TaskChange::Suspended { since: now }, out);
-    inner.retain(|job| !tables.jobs().is_being_stopped(*job));
+    inner.retain(|job| !tables.is_being_stopped(*job));
     for &job in &inner {
         suspend::suspend_job(tables, now, job, out);
     }
@@ -302,10 +297,10 @@ pub(super) fn continue_task(
     subtask: SubtaskId,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(since) = tables.jobs().task_suspended_since(id, subtask) else { return };
+    let Some(since) = tables.task_suspended_since(id, subtask) else { return };
     let until = tables.durable.control.suspended_since(id, None).unwrap_or(now);
     change_tasks(tables, id, vec![subtask], TaskChange::Continued { ns: until.saturating_sub(since) }, out);
-    let meter = tables.allocations().meter(id);
+    let meter = tables.job_meter(id);
     let Some(held) = meter.of_subtask(subtask) else { return };
     let rates = UsageRates::new(held, meter.weights, tables.queue_index.policy());
     tables.effects(out).refund_usage(id, ChargedLoad { cores: held.cores, rates }, since..until);

@@ -28,7 +28,7 @@ impl TestCluster {
         let incarnation =
             NodeIncarnation { boot_id: [boot; 16], start_count: boot.into(), state_dir_id: [1; 16] };
         self.register_as(name, 1, incarnation, 0);
-        let node = self.cluster.nodes().node_by_name(name).unwrap();
+        let node = self.cluster.tables().node_by_name(name).unwrap();
         self.step(ClusterEvent::ListingComplete { node });
         self.sync();
         node
@@ -40,7 +40,7 @@ impl TestCluster {
     }
 
     fn change(&mut self, job: JobId, change: Change) {
-        self.cluster.admission().check_change(job, &change).unwrap();
+        self.cluster.tables().check_change(job, &change).unwrap();
         self.step(ClusterEvent::Change { job, change: Box::new(change) });
         self.sync();
     }
@@ -81,11 +81,11 @@ fn work_of_a_down_node_runs_elsewhere() {
     world.order(ControlEvent::SetNodesDown { nodes: vec![a], reason: "smoke".to_owned() });
     world.end_by_ordered_stop(job, 0);
     assert_eq!(world.nodes_of(job), [b]);
-    assert_eq!(world.restarted().cluster.nodes().shown_node_state(a), Some(NodeState::Down));
+    assert_eq!(world.restarted().cluster.tables().shown_node_state(a), Some(NodeState::Down));
     world.step(ClusterEvent::Drain { node: a, drain: false, reason: String::new() });
     let next = world.submit(2, &[1]);
     world.pass_seconds(2, &[a, b]);
-    assert_eq!((world.nodes_of(next), world.cluster.nodes().shown_node_state(a)), (vec![a], None));
+    assert_eq!((world.nodes_of(next), world.cluster.tables().shown_node_state(a)), (vec![a], None));
 }
 
 #[test]
@@ -101,13 +101,13 @@ fn suspended_job_launches_nothing_and_its_time_stands_still() {
     let b = world.add_node("b", 1);
     world.pass_seconds(20, &[a, b]);
     assert_eq!(world.nodes_of(job), [a]);
-    assert!(world.restarted().cluster.jobs().is_suspended(job));
+    assert!(world.restarted().cluster.tables().is_suspended(job));
     world.order(ControlEvent::Suspend { job, is_suspended: false });
     world.pass_seconds(3, &[a, b]);
     assert_eq!(world.nodes_of(job), [a, b]);
-    assert!(!world.cluster.jobs().is_being_stopped(job));
+    assert!(!world.cluster.tables().is_being_stopped(job));
     world.pass_seconds(4, &[a, b]);
-    assert!(world.cluster.jobs().is_being_stopped(job));
+    assert!(world.cluster.tables().is_being_stopped(job));
 }
 
 #[test]
@@ -165,13 +165,17 @@ fn nodes_reboot_in_turn_once_they_are_empty() {
     world.step(ClusterEvent::NodeDisconnected { node: b });
     world.pass_seconds(5, &[a]);
     assert_eq!(
-        (world.cluster.nodes().reboot_stage(a), world.cluster.nodes().shown_node_state(b)),
+        (world.cluster.tables().reboot_stage(a), world.cluster.tables().shown_node_state(b)),
         (Some(RebootStage::Queued), Some(NodeState::Rebooting))
     );
     world.boot("b", 2);
     world.pass_seconds(6, &[a, b]);
     assert_eq!(
-        (world.take_reboots(), world.cluster.nodes().reboot_stage(a), world.cluster.nodes().reboot_stage(b)),
+        (
+            world.take_reboots(),
+            world.cluster.tables().reboot_stage(a),
+            world.cluster.tables().reboot_stage(b)
+        ),
         (vec![], Some(RebootStage::Draining), None)
     );
     world.end_attempt(job, 0, Outcome::Exited(0));
@@ -198,8 +202,8 @@ fn failed_reboot_drains_its_node_and_holds_up_the_others() {
     assert!(
         world
             .cluster
-            .nodes()
-            .get(a)
+            .tables()
+            .node(a)
             .unwrap()
             .drain_reason()
             .unwrap()
@@ -229,7 +233,7 @@ fn state_after_a_reboot_is_as_ordered() {
         world.boot("a", 2);
         world.pass_seconds(1, &[a]);
         assert_eq!(
-            world.cluster.nodes().shown_node_state(a).map_or(world.node_state(a), NodeState::as_str),
+            world.cluster.tables().shown_node_state(a).map_or(world.node_state(a), NodeState::as_str),
             state
         );
     }

@@ -8,7 +8,7 @@ use crate::cluster::nodes::outage;
 use crate::cluster::occupancy::{begin, end};
 use crate::cluster::priority::fair_share;
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables, Target};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, JobRules, next_block_check};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobUuid, Rank, Record, SubtaskId, Tick};
@@ -17,7 +17,7 @@ impl Tables {
     /// Updates whether the job is among the pending jobs, which could use more cores.
     fn update_job_demand(&mut self, id: JobId) {
         self.jobs.mark_changed(id);
-        let Some(live) = self.jobs.require_live_mut(id) else { return };
+        let live = &mut self.jobs[id].live;
         let needs_cores = live.ended_at.is_none() && !live.is_held_back && live.core_demand().cores > 0;
         if live.needs_cores == needs_cores {
             return;
@@ -26,7 +26,7 @@ impl Tables {
         if needs_cores {
             self.jobs.mark_pending(id);
             self.pass.request_pass();
-        } else if !self.jobs().is_waiting_for_nodes(id) {
+        } else if !self.is_waiting_for_nodes(id) {
             self.jobs.clear_pending(id);
         }
     }
@@ -43,7 +43,7 @@ fn next_subtask_size(job: &dc_job::job::Job) -> Option<(u32, u64)> {
 
 /// Returns cores of a node share to their pool.
 pub(crate) fn release_cores(tables: &mut Tables, id: JobId, number: u32, released: &[u32]) {
-    let Some(live) = tables.jobs.require_live_mut(id) else { return };
+    let live = &mut tables.jobs[id].live;
     let Some(released) = live.node_shares.release(number, released) else { return };
     end::give_back_share(tables, id, released.node, &released.cores, released.memory_bytes);
     if released.has_left_node {
@@ -57,28 +57,25 @@ pub(crate) fn release_cores(tables: &mut Tables, id: JobId, number: u32, release
 }
 
 fn set_merge_requested(tables: &mut Tables, id: JobId, is_requested: bool) {
-    if let Some(live) = tables.jobs.require_live_mut(id) {
-        live.is_merge_requested = is_requested;
-    }
+    let live = &mut tables.jobs[id].live;
+    live.is_merge_requested = is_requested;
 }
 
 /// The rules that a job gets from its request and from the state of the cluster.
 fn job_rules(tables: &Tables, id: JobId, entry: &JobEntry) -> JobRules {
     let request = &entry.resource_request;
-    let allocations = tables.allocations();
     let has_allocation = tables.durable.allocations.contains_key(&id);
-    let lacks_nodes =
-        has_allocation && (allocations.must_change_nodes(id) || allocations.has_unready_node(id));
-    let can_move = has_allocation && allocations.can_move_placeholder(id);
-    let awaits_steps = entry.incidents.is_some() && allocations.has_steps_of_lost_run(id);
+    let lacks_nodes = has_allocation && (tables.must_change_nodes(id) || tables.has_unready_node(id));
+    let can_move = has_allocation && tables.can_move_placeholder(id);
+    let awaits_steps = entry.incidents.is_some() && tables.has_steps_of_lost_run(id);
     let is_suspended = tables.durable.control.suspended_since(id, request.allocation).is_some()
-        || tasks::is_in_suspended_task(tables.jobs(), request);
+        || tasks::is_in_suspended_task(tables, request);
     JobRules {
         is_script: entry.kind.runs_script(),
         no_requeue: request.no_requeue && !can_move,
         awaits_release: request.detached && request.waits.held != dc_model::cluster::Hold::No,
         no_kill: request.no_kill,
-        requeues_script: request.step.is_some() && tables.jobs().does_step_loss_requeue_script(id),
+        requeues_script: request.step.is_some() && tables.does_step_loss_requeue_script(id),
         is_preempted: entry.is_run_preempted(),
         is_held: lacks_nodes || awaits_steps || is_suspended,
         ranks_max: request.ranks_max,
@@ -87,8 +84,8 @@ fn job_rules(tables: &Tables, id: JobId, entry: &JobEntry) -> JobRules {
 }
 
 /// The node of a job's node share, and the UUID by which that node knows the job. `None` if the share is lost.
-fn node_and_uuid(jobs: Jobs<'_>, id: JobId, node_share: u32) -> Option<(NodeId, JobUuid)> {
-    let view = jobs.require(id)?;
+fn node_and_uuid(tables: &Tables, id: JobId, node_share: u32) -> Option<(NodeId, JobUuid)> {
+    let view = tables.view_of(id);
     Some((view.node_of_share(node_share)?, view.uuid()))
 }
 
@@ -113,9 +110,10 @@ impl Cluster {
             self.ensure_job_decoded(now, id, out);
         }
         // An event from outside may name a job that has ended or is forgotten.
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return };
+        let Some(entry) = self.tables.jobs.get(id) else { return };
         let mut rules = job_rules(&self.tables, id, entry);
-        let Some(live) = self.tables.jobs.live_mut(id) else { return };
+        let entry = &mut self.tables.jobs[id];
+        let live = &mut entry.live;
         if live.ended_at.is_some() {
             return;
         }
@@ -194,7 +192,7 @@ impl Cluster {
                     }
                     Record::Requeued { subtask } => {
                         script::on_task_rerun(&mut self.tables, id, subtask);
-                        let applied = self.tables.durable.on_ended_run_requeued(id, subtask);
+                        let applied = self.tables.on_ended_run_requeued(id, subtask);
                         assert!(applied.is_ok(), "the core proposed what cannot stand: {record:?}");
                     }
                     Record::ResultLost { .. } => set_merge_requested(&mut self.tables, id, false),
@@ -219,7 +217,7 @@ impl Cluster {
             }
             JobAction::Sync => self.tables.journal.request_sync(out),
             JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {
-                self.tables.placement().widen_placement_in_allocation(id, &mut placement);
+                self.tables.widen_placement_in_allocation(id, &mut placement);
                 task_allocations::on_task_launch(&mut self.tables, id, subtask, &mut placement, out);
                 begin::occupy_for_launch(&mut self.tables, id, (subtask, attempt), &placement);
                 let Some(node) = self.prepare_launch(now, id, placement.node_share, out) else { return };
@@ -230,7 +228,7 @@ impl Cluster {
             }
             JobAction::LaunchGang { attempt, mut members, nodes, before } => {
                 for member in &mut members {
-                    self.tables.placement().widen_placement_in_allocation(id, &mut member.placement);
+                    self.tables.widen_placement_in_allocation(id, &mut member.placement);
                 }
                 let Some(first) = members.first() else { return };
                 let subtask = first.subtasks.first().copied().unwrap_or(SubtaskId(0));
@@ -246,10 +244,10 @@ impl Cluster {
                 self.held_launches.send_launch(&mut effects, (id, node), (subtask, attempt), launch);
             }
             JobAction::Stop { subtask, attempt, node_share, signal } => {
-                if self.tables.jobs().is_attempt_running(id, subtask, attempt) {
+                if self.tables.is_attempt_running(id, subtask, attempt) {
                     self.end_suspension(now, Target::subtask(id, subtask), out);
                 }
-                let Some((node, job)) = node_and_uuid(self.tables.jobs(), id, node_share) else { return };
+                let Some((node, job)) = node_and_uuid(&self.tables, id, node_share) else { return };
                 if let Some(live_node) = self.tables.nodes.live_mut(node) {
                     live_node.stop_signals.entry(id).or_default().insert((subtask, attempt), signal);
                 }
@@ -258,11 +256,11 @@ impl Cluster {
                 self.held_launches.send_stop(&mut effects, (id, node), (subtask, attempt), stop);
             }
             JobAction::DismissWorker { subtask, attempt, node_share } => {
-                let Some((node, job)) = node_and_uuid(self.tables.jobs(), id, node_share) else { return };
+                let Some((node, job)) = node_and_uuid(&self.tables, id, node_share) else { return };
                 out.push(ClusterAction::DismissWorker { node, job, subtask, attempt });
             }
             JobAction::RequestCheckpoint { subtask, attempt, node_share, within_ns } => {
-                let Some((node, job)) = node_and_uuid(self.tables.jobs(), id, node_share) else { return };
+                let Some((node, job)) = node_and_uuid(&self.tables, id, node_share) else { return };
                 out.push(ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns });
             }
             JobAction::CoresReleased { node_share, cores } => {
@@ -293,7 +291,7 @@ impl Cluster {
         node_share: u32,
         out: &mut Vec<ClusterAction>,
     ) -> Option<NodeId> {
-        let live = self.tables.jobs.require_live_mut(id)?;
+        let live = &mut self.tables.jobs[id].live;
         let node = live.node_shares.node_of(node_share)?;
         live.node_shares.on_launch(node_share, now);
         live.grant_window.on_launch();
@@ -305,7 +303,7 @@ impl Cluster {
 
     /// Records when the job's first attempt ran: its time limit counts from there.
     pub(crate) fn record_job_start(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let Some(entry) = self.tables.jobs().require_entry(id) else { return };
+        let entry = &self.tables.jobs[id];
         if entry.started_at.is_some() {
             return;
         }
@@ -314,9 +312,8 @@ impl Cluster {
         resume::open_starters_on_earlier_nodes(&mut self.tables, id, out);
         self.tables.set_time_limit_deadline(now, id);
         // The end of a gap counts from here.
-        if let Some(entry) = self.tables.jobs().require_entry(id)
-            && entry.incidents().moves.gap.is_some()
-        {
+        let entry = &self.tables.jobs[id];
+        if entry.incidents().moves.gap.is_some() {
             self.tables.pass.request_pass();
         }
     }

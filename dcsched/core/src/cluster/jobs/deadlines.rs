@@ -24,7 +24,7 @@ impl Tables {
     /// Sets the time limit deadline of a started job. Time without a running scheduler counts, unless the job was
     /// paused.
     pub(crate) fn set_time_limit_deadline(&mut self, now: Tick, id: JobId) {
-        let Some(entry) = self.durable.jobs.get(&id) else { return };
+        let Some(entry) = self.jobs.get(id) else { return };
         let due = match (entry.started_at, entry.resource_request.time_limit_ns) {
             (Some(started_at), Some(limit_ns)) => Some(started_at.min(now).saturating_add(limit_ns)),
             _ => None,
@@ -34,7 +34,7 @@ impl Tables {
 
     /// Sets the deadline by which a client must subscribe to a job that is not detached.
     pub(super) fn set_orphan_deadline(&mut self, now: Tick, id: JobId) {
-        let Some(entry) = self.jobs().require_entry(id) else { return };
+        let entry = &self.jobs[id];
         let is_detached = entry.resource_request.detached;
         let due = if is_detached { None } else { Some(now.saturating_add(self.config.client_lost_ns)) };
         self.update_job_deadline(id, |live| live.orphan_deadline = due);
@@ -44,8 +44,8 @@ impl Tables {
 /// Updates how many clients subscribe to a job. After the last one leaves, a job that is not detached waits for a
 /// while before it is stopped.
 pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, count: u32) {
-    let Some(entry) = tables.durable.jobs.get(&id) else { return };
-    if !tables.jobs().is_unfinished(id) {
+    let Some(entry) = tables.jobs.get(id) else { return };
+    if !tables.is_unfinished(id) {
         return;
     }
     let is_detached = entry.resource_request.detached;
@@ -69,12 +69,12 @@ pub(crate) fn on_subscriber_count(tables: &mut Tables, now: Tick, id: JobId, cou
 /// clients. They connect only when they are continued.
 pub(crate) fn wait_for_stopped_clients(tables: &mut Tables, stopped: Target) {
     // The clients of a script's steps are processes of the script.
-    let mut jobs = tables.allocations().jobs_inside(stopped);
+    let mut jobs = tables.jobs_inside(stopped);
     if stopped.subtask.is_none() {
         // Ctrl-Z stops a job and its client. An srun with an allocation of its own is also the client of that.
         jobs.push(stopped.job);
-        let allocation = tables.jobs().allocation_of(stopped.job);
-        jobs.extend(allocation.filter(|outer| tables.jobs().is_client_absent(*outer)));
+        let allocation = tables.allocation_of(stopped.job);
+        jobs.extend(allocation.filter(|outer| tables.is_client_absent(*outer)));
     }
     for job in jobs {
         tables.update_job_deadline(job, |live| {
@@ -101,13 +101,13 @@ pub(crate) fn on_time_limit_deadline(
         return None;
     }
     tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
-    let view = tables.jobs().require(id)?;
+    let view = tables.view_of(id);
     // A job that only waits for its user to come and merge holds no cores.
     let awaits_merge = view.subscriber_count() == 0 && view.phase() == JobPhase::Merging;
     // The job that merges on a node has a time limit of its own.
     let merges_on_node = view.waits_for_merge()
         && matches!(view.job(), Some(job) if !job.spec().options.merge_command.is_empty());
-    if awaits_merge || merges_on_node || tables.jobs().continues_after_gap(Target::whole(id)) {
+    if awaits_merge || merges_on_node || tables.continues_after_gap(Target::whole(id)) {
         return None;
     }
     Some(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() })
@@ -137,7 +137,7 @@ pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> O
     }
     tables.update_job_deadline(id, |live| live.orphan_deadline = None);
     // The placeholder of an interactive job ignores SIGHUP.
-    let is_interactive = tables.jobs().is_client_absent(id);
+    let is_interactive = tables.is_client_absent(id);
     let reason = if is_interactive { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGHUP };
     let command = if is_interactive { "srun or salloc" } else { "dcrun" };
     let lost_s = lost_ns / SECOND_NS;
@@ -146,10 +146,10 @@ pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> O
 }
 
 fn may_client_be_cut_off(tables: &Tables, now: Tick, id: JobId) -> bool {
-    if tables.nodes().is_scheduler_isolated(now) {
+    if tables.is_scheduler_isolated(now) {
         return true;
     }
     // A step's dcrun is paused with its script.
-    let Some(script) = tables.jobs().allocation_of(id) else { return false };
-    script != id && (tables.nodes().may_be_paused(now, script) || tables.jobs().is_suspended(id))
+    let Some(script) = tables.allocation_of(id) else { return false };
+    script != id && (tables.may_be_paused(now, script) || tables.is_suspended(id))
 }

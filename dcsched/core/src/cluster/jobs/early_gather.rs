@@ -6,7 +6,7 @@ use crate::cluster::allocations::PoolCopy;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{JobId, NodeId, Nodes, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 use std::collections::BTreeMap;
 
@@ -41,15 +41,15 @@ impl EarlyGathers {
     }
 }
 
-impl<'a> Nodes<'a> {
+impl Tables {
     /// The jobs on a node that count for `--exclusive`.
-    pub(crate) fn jobs_sharing_node(self, node: NodeId) -> impl Iterator<Item = JobId> + 'a {
-        let all = self.tables.nodes.live(node).into_iter().flat_map(|node| node.jobs.iter().copied());
-        all.filter(|id| !self.tables.early_gathers.stays.contains_key(id))
+    pub(crate) fn jobs_sharing_node(&self, node: NodeId) -> impl Iterator<Item = JobId> {
+        let all = self.nodes.live(node).into_iter().flat_map(|node| node.jobs.iter().copied());
+        all.filter(|id| !self.early_gathers.stays.contains_key(id))
     }
 
     /// The job that has a node to itself, if there is one.
-    pub(crate) fn sole_job_on(self, node: NodeId) -> Option<JobId> {
+    pub(crate) fn sole_job_on(&self, node: NodeId) -> Option<JobId> {
         let mut jobs = self.jobs_sharing_node(node);
         let first = jobs.next()?;
         if jobs.next().is_some() {
@@ -71,8 +71,8 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
     }
     tables.early_gathers.next_check = now.saturating_add(CHECK_INTERVAL_NS);
     for (id, stay) in tables.early_gathers.stays.clone() {
-        let Some(of) = tables.jobs().allocation_of(id) else { continue };
-        if tables.jobs().is_being_stopped(id) {
+        let Some(of) = tables.allocation_of(id) else { continue };
+        if tables.is_being_stopped(id) {
             continue;
         }
         match next_stay(tables, now, of, stay) {
@@ -92,26 +92,25 @@ pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request
 
 /// For how long the early gather of job `of` may stay from here on, or why it has to go.
 fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, String> {
-    let jobs = tables.jobs();
     // These are the gather's nodes that its job has left.
     let mut left = Vec::new();
     if let Some(pools) = tables.allocations.copy(PoolCopy::GatherOf(of)) {
-        left.extend(pools.keys().copied().filter(|node| jobs.cores_on(of, *node) == 0));
+        left.extend(pools.keys().copied().filter(|node| tables.cores_on(of, *node) == 0));
     }
-    let is_merging = matches!(jobs.get(of), Some(view) if view.waits_for_merge());
+    let is_merging = matches!(tables.job(of), Some(view) if view.waits_for_merge());
     if !tables.config.allows_mpi_gather {
         return Err(SWITCHED_OFF.to_owned());
     }
-    if left.iter().any(|node| tables.nodes().is_exclusive_to_other(of, *node)) {
+    if left.iter().any(|node| tables.is_exclusive_to_other(of, *node)) {
         return Err("one of its nodes runs an exclusive job".to_owned());
     }
-    if !is_merging && left.iter().any(|node| !tables.nodes().is_node_in_service(*node)) {
+    if !is_merging && left.iter().any(|node| !tables.is_node_in_service(*node)) {
         return Err("one of its nodes is lost or drained".to_owned());
     }
-    if !is_merging && !jobs.has_cores(of) && tables.jobs.is_pending(of) {
+    if !is_merging && !tables.has_cores(of) && tables.jobs.is_pending(of) {
         return Err(format!("job {of} waits for cores"));
     }
-    let limit = || now.saturating_add(tables.allocations().gather_time_limit_ns(of));
+    let limit = || now.saturating_add(tables.gather_time_limit_ns(of));
     match (stay, is_merging) {
         (_, false) if left.is_empty() => Ok(Stay::WithRanks),
         (Stay::WithRanks | Stay::ForMerge { .. }, false) => Ok(Stay::AfterRanks { until: limit() }),

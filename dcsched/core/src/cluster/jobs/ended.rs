@@ -9,7 +9,7 @@ use crate::cluster::state::entries::{JobEntry, ReplayedJobState};
 use crate::cluster::state::job_records::StoredJobRecord;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::tables::ended_jobs::{EndedJob, Eviction, Room, Worth};
-use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobEndState, JobUuid, LaunchStage, Outcome, Tick, exit};
@@ -23,7 +23,7 @@ const JOB_OVERHEAD_BYTES: u64 = 1024;
 /// Records why an attempt failed. If its streams could not be connected, the node's last notice names the file.
 pub(crate) fn record_failure_reason(tables: &mut Tables, node: NodeId, id: JobId, outcome: Outcome) {
     use LaunchStage::{Files, Input, Launcher, Output, Result};
-    let name = tables.nodes().node_name(node).to_owned();
+    let name = tables.node_name(node).to_owned();
     let Some(live) = tables.jobs.live_mut(id) else { return };
     let Some(faults) = &mut live.faults else { return };
     let notice = std::mem::take(&mut faults.last_notice);
@@ -43,7 +43,7 @@ pub(super) fn record_job_end(
 ) {
     const REASON_CHARS_MAX: usize = 500;
 
-    if let Some(job) = tables.jobs().decoded_job(id)
+    if let Some(job) = tables.decoded_job(id)
         && job.unfinished_count() == 0
     {
         stop_notes::record_ended_before_preemption(tables, id, None, out);
@@ -69,13 +69,12 @@ pub(super) fn record_job_end(
 }
 
 fn end_state_of(tables: &Tables, id: JobId, status: u8) -> Option<JobEndState> {
-    let jobs = tables.jobs();
-    let live = tables.jobs.require_live(id)?;
+    let live = &tables.jobs[id].live;
     let has_failed = status != exit::OK;
     if has_failed && live.faults().is_node_down {
         return Some(JobEndState::NodeFailed);
     }
-    let is_preempted_script = has_failed && jobs.is_rerun_forbidden(id) && jobs.is_preempted_script(id);
+    let is_preempted_script = has_failed && tables.is_rerun_forbidden(id) && tables.is_preempted_script(id);
     if is_preempted_script || file_protection::preemptor_that_ended_job(tables, id).is_some() {
         return Some(JobEndState::Preempted);
     }
@@ -83,7 +82,7 @@ fn end_state_of(tables: &Tables, id: JobId, status: u8) -> Option<JobEndState> {
 }
 
 fn failure_reason_of(tables: &Tables, id: JobId, status: u8) -> String {
-    let Some(live) = tables.jobs.require_live(id) else { return String::new() };
+    let live = &tables.jobs[id].live;
     let faults = live.faults();
     if status == exit::DC_ERROR {
         let mut subtasks = live.job.iter().flat_map(|job| &job.durable().subtasks);
@@ -91,7 +90,7 @@ fn failure_reason_of(tables: &Tables, id: JobId, status: u8) -> String {
             && faults.failure_reason.is_empty()
             && !subtasks.any(|subtask| subtask.phase == SubtaskPhase::Failed)
         {
-            return format!("{} cannot run it: {why}", tables.nodes().node_name(*node));
+            return format!("{} cannot run it: {why}", tables.node_name(*node));
         }
         if let Some(job) = &live.job
             && job.has_lost_too_many_starters()
@@ -120,11 +119,11 @@ pub(super) fn finish_job(
     });
     tables.jobs.clear_pending(id);
     tables.jobs.mark_reconciled(id);
-    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let entry = &tables.jobs[id];
     let uuid = entry.uuid;
     let remove = !entry.keeps_files();
     let was_resumed = !entry.resource_request.resume_state.is_empty();
-    let Some(live) = tables.jobs.require_live_mut(id) else { return };
+    let live = &mut tables.jobs[id].live;
     let past = live.job.as_ref().and_then(|job| ArchivedJobState::from_durable(job.durable()));
     let mut nodes = std::mem::take(&mut live.starter_nodes);
     if let Some(faults) = &mut live.faults {
@@ -133,7 +132,7 @@ pub(super) fn finish_job(
     archive_job(tables, now, id, past);
     out.push(ClusterAction::Ended { job: id, status });
     if was_resumed && remove {
-        nodes.extend(tables.jobs().nodes_with_files(id));
+        nodes.extend(tables.nodes_with_files(id));
     }
     for node in nodes {
         if let Some(live_node) = tables.nodes.live_mut(node) {
@@ -142,7 +141,7 @@ pub(super) fn finish_job(
         }
         out.push(ClusterAction::CloseStarter { node, job: uuid, remove });
     }
-    let Some(live) = tables.jobs.require_live_mut(id) else { return };
+    let live = &mut tables.jobs[id].live;
     for share in live.node_shares.take_all() {
         end::give_back_share(tables, id, share.node, &share.held_cores(), share.memory_bytes);
         tables.remove_job_from_node(id, share.node);
@@ -152,7 +151,7 @@ pub(super) fn finish_job(
 
 /// Archives a job that has ended: its short record and its final state are kept.
 pub(super) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Option<ArchivedJobState>) {
-    let Some(entry) = tables.jobs().require_entry(id) else { return };
+    let entry = &tables.jobs[id];
     let at = match &entry.end {
         Some(end) => end.at.min(now),
         None => now,
@@ -163,10 +162,9 @@ pub(super) fn archive_job(tables: &mut Tables, now: Tick, id: JobId, past: Optio
     if !is_requeueable {
         shorten_job_record(tables, id, past.as_ref());
     }
-    if let Some(live) = tables.jobs.require_live_mut(id) {
-        live.set_ended(at, past);
-    }
-    let bytes = archived_job_bytes(tables.jobs(), id);
+    let live = &mut tables.jobs[id].live;
+    live.set_ended(at, past);
+    let bytes = archived_job_bytes(tables, id);
     tables.jobs.ended_mut().insert(id, EndedJob { uid, since: at, bytes, worth, is_requeueable });
 }
 
@@ -182,11 +180,12 @@ fn worth_of(entry: &JobEntry, past: Option<&ArchivedJobState>) -> Worth {
 
 /// Shortens an ended job's record by dropping the lists that were submitted with it, unless a resume needs them.
 fn shorten_job_record(tables: &mut Tables, id: JobId, past: Option<&ArchivedJobState>) {
-    let Some(entry) = tables.durable.jobs.get_mut(&id) else { return };
+    let shortener = tables.jobs.record_shortener();
+    let entry = &mut tables.jobs[id];
     if matches!(past, Some(past) if entry.is_resumable(past)) {
         return;
     }
-    if let Some(shorten_record) = tables.jobs.record_shortener()
+    if let Some(shorten_record) = shortener
         && let Some(short) = shorten_record(&entry.record.bytes())
     {
         entry.record = StoredJobRecord::without_delta(short.into());
@@ -195,14 +194,12 @@ fn shorten_job_record(tables: &mut Tables, id: JobId, past: Option<&ArchivedJobS
 }
 
 /// Memory kept for a job that has ended, in bytes.
-fn archived_job_bytes(jobs: Jobs<'_>, id: JobId) -> u64 {
+fn archived_job_bytes(tables: &Tables, id: JobId) -> u64 {
     let mut bytes = 0;
-    if let Some(entry) = jobs.require_entry(id) {
-        bytes += entry.record.len() + entry.resource_request.inputs.len();
-    }
-    if let Some(live) = jobs.jobs.require_live(id)
-        && let Some(past) = &live.archived
-    {
+    let entry = &tables.jobs[id];
+    bytes += entry.record.len() + entry.resource_request.inputs.len();
+    let live = &tables.jobs[id].live;
+    if let Some(past) = &live.archived {
         bytes += past.bytes().len();
     }
     bytes as u64 + JOB_OVERHEAD_BYTES
@@ -210,9 +207,9 @@ fn archived_job_bytes(jobs: Jobs<'_>, id: JobId) -> u64 {
 
 /// Shortens the record of an ended script, which then cannot be requeued.
 fn shorten_script(tables: &mut Tables, id: JobId) {
-    let past = tables.jobs.require_live(id).and_then(|live| live.archived.clone());
+    let past = tables.jobs[id].live.archived.clone();
     shorten_job_record(tables, id, past.as_ref());
-    let bytes = archived_job_bytes(tables.jobs(), id);
+    let bytes = archived_job_bytes(tables, id);
     tables.jobs.ended_mut().update(id, |job| *job = EndedJob { bytes, is_requeueable: false, ..*job });
 }
 
@@ -224,7 +221,7 @@ pub(crate) fn expire_ended_jobs(
     is_awaited: impl Fn(JobId) -> bool,
     out: &mut Vec<ClusterAction>,
 ) {
-    let now = tables.jobs().confirmed_time(now);
+    let now = tables.confirmed_time(now);
     while let Some((since, id)) = tables.jobs.ended().oldest_requeueable()
         && since.saturating_add(tables.config.min_job_age_ns) <= now
     {
@@ -237,7 +234,7 @@ pub(crate) fn expire_ended_jobs(
         if tables.allocations.has_any(id) {
             // The time lies ahead, so that this loop ends even if ended jobs are not retained.
             tables.jobs.ended_mut().update(id, |job| job.since = now + SECOND_NS);
-        } else if tables.config.ended_retention_ns > 0 && tables.jobs().awaits_its_scripts_rerun(id) {
+        } else if tables.config.ended_retention_ns > 0 && tables.awaits_its_scripts_rerun(id) {
             tables.jobs.ended_mut().update(id, |job| job.since = now);
         } else {
             forget_job_and_files(tables, id, out);
@@ -254,13 +251,12 @@ pub(crate) fn expire_ended_jobs(
 }
 
 fn forget_job_and_files(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    resume::remove_kept_files(tables.jobs(), id, out);
+    resume::remove_kept_files(tables, id, out);
     forget_job(tables, id, out);
 }
 
 fn forget_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     tables.jobs.ended_mut().remove(id);
-    tables.jobs.remove(id);
     tables.commit_record(ClusterRecord::Forgotten { job: id }, out);
 }
 
@@ -275,8 +271,7 @@ pub(crate) fn forget_previous_run(
     out: &mut Vec<ClusterAction>,
 ) -> Result<(), String> {
     let Some(id) = tables.durable.job_by_uuid.get(&uuid).copied() else { return Ok(()) };
-    let is_own = matches!(tables.jobs().require_entry(id), Some(entry) if entry.uid == uid);
-    if !is_own || tables.jobs.ended().get(id).is_none() {
+    if tables.jobs[id].uid != uid || tables.jobs.ended().get(id).is_none() {
         return Err(format!("the same job has not ended yet: dcrun --attach {id} follows it"));
     }
     if tables.allocations.has_any(id) {
@@ -290,11 +285,10 @@ impl Cluster {
     /// Why a job cannot be forgotten before its time, if it cannot.
     #[must_use]
     pub fn obstacle_to_forgetting(&self, id: JobId) -> Option<&'static str> {
-        let jobs = self.tables.jobs();
-        let outer = jobs.get(id).and_then(|view| view.resource_request().allocation);
+        let outer = self.tables.job(id).and_then(|view| view.resource_request().allocation);
         if self.tables.jobs.ended().get(id).is_none() {
             Some("has not ended: cancel it first")
-        } else if outer.is_some_and(|script| jobs.is_unfinished(script)) {
+        } else if outer.is_some_and(|script| self.tables.is_unfinished(script)) {
             Some("is part of a job that has not ended")
         } else if self.tables.allocations.has_any(id) || self.dependencies.is_epilog_awaited(id) {
             Some("is still completing: try again later")
@@ -305,11 +299,11 @@ impl Cluster {
 
     /// Forgets an ended job and the jobs in it, and removes their files, even those of `--keep`.
     pub(crate) fn forget_early(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
-        let all = self.tables.durable.jobs.iter();
+        let all = self.tables.jobs.iter();
         let own = all.filter(|(other, entry)| *other == id || entry.resource_request.allocation == Some(id));
         for (id, uuid) in Vec::from_iter(own.map(|(id, entry)| (id, entry.uuid))) {
             if self.obstacle_to_forgetting(id).is_none() {
-                let nodes = self.tables.jobs().nodes_with_files(id).into_iter();
+                let nodes = self.tables.nodes_with_files(id).into_iter();
                 out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: uuid, remove: true }));
                 forget_job(&mut self.tables, id, out);
             }
@@ -326,7 +320,7 @@ impl Cluster {
     /// Shrinks a replayed job that has ended to its archived form, so that a standby needs no more memory than its
     /// leader.
     pub fn shrink_replayed_job(&mut self, id: JobId) {
-        let Some(entry) = self.tables.durable.jobs.get_mut(&id) else { return };
+        let Some(entry) = self.tables.jobs.get_mut(id) else { return };
         let Some(ReplayedJobState::Unfinished(open)) = &entry.replayed else { return };
         let (_, state) = &**open;
         let Some(past) = ArchivedJobState::from_durable(state) else { return };

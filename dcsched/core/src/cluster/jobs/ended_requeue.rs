@@ -7,16 +7,16 @@ use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::limits::JobDemand;
 use crate::cluster::request::Request;
 use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{Admission, JobId, JobKind, Jobs, Tables, Target};
+use crate::cluster::{JobId, JobKind, Tables, Target};
 use dc_job::job::{Job, JobEvent, is_unfinished};
 use dc_model::SubtaskId;
 use dc_model::job::Array;
 
-impl Jobs<'_> {
+impl Tables {
     /// The subtasks that have ended among those that a requeue names. Without `tasks` it names all of an ended job, and
     /// only the running ones of another.
     #[must_use]
-    pub fn ended_runs(self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
+    pub fn ended_runs(&self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
         let has_ended = !self.is_unfinished(id);
         if !has_ended && tasks.is_none() {
             return Vec::new();
@@ -35,8 +35,8 @@ impl Jobs<'_> {
     }
 
     /// Whether an ended job still has all that it was submitted with.
-    fn has_whole_record(self, id: JobId) -> bool {
-        let Some(view) = self.get(id) else { return false };
+    fn has_whole_record(&self, id: JobId) -> bool {
+        let Some(view) = self.job(id) else { return false };
         if !matches!(self.jobs.ended().get(id), Some(job) if job.is_requeueable) {
             return false;
         }
@@ -45,13 +45,10 @@ impl Jobs<'_> {
         let record = view.record();
         matches!(shorten_record(&record), Some(short) if short != *record)
     }
-}
 
-impl Admission<'_> {
     /// Checks that a job that has ended, or its named tasks, can run again.
-    pub(crate) fn check_requeue_of_ended_job(self, id: JobId, tasks: Option<&Array>) -> Result<(), String> {
-        let jobs = self.tables.jobs();
-        match jobs.kind(id) {
+    pub(crate) fn check_requeue_of_ended_job(&self, id: JobId, tasks: Option<&Array>) -> Result<(), String> {
+        match self.job_kind(id) {
             Some(JobKind::Script | JobKind::Array) => {}
             Some(JobKind::Direct | JobKind::Nested) => {
                 return Err(format!(
@@ -60,34 +57,33 @@ impl Admission<'_> {
             }
             _ => return Err(format!("job {id} has ended, and only a batch script can run again")),
         }
-        if !jobs.has_whole_record(id) {
+        if !self.has_whole_record(id) {
             return Err(format!(
                 "job {id} ended too long ago (min_job_age in dc.toml), or later jobs have filled ended_jobs_bytes_max: submit it again"
             ));
         }
-        if jobs.ended_runs(id, tasks).is_empty() {
+        if self.ended_runs(id, tasks).is_empty() {
             return Err(format!("job {id} has no such task: dcacct -j {id} lists them"));
         }
-        if self.tables.allocations.has_own(id) {
+        if self.allocations.has_own(id) {
             return Err(still_stopping(id));
         }
-        self.check_ended_runs_can_begin(id, &jobs.ended_runs(id, tasks))
+        self.check_ended_runs_can_begin(id, &self.ended_runs(id, tasks))
     }
 
     /// A task must not run without its counterpart's success, and a step of an ended run must not meet the next run.
-    pub(crate) fn check_ended_runs_can_begin(self, id: JobId, ended: &[SubtaskId]) -> Result<(), String> {
-        if let Some(other) = aftercorr::forgotten_counterpart(self.tables.jobs(), id)
+    pub(crate) fn check_ended_runs_can_begin(&self, id: JobId, ended: &[SubtaskId]) -> Result<(), String> {
+        if let Some(other) = aftercorr::forgotten_counterpart(self, id)
             && !ended.is_empty()
         {
             return Err(format!(
                 "job {id} depends on job {other}, which has failed and ended too long ago: submit the tasks again"
             ));
         }
-        let allocations = self.tables.allocations();
-        let has_steps = if self.tables.jobs().is_unfinished(id) {
-            ended.iter().any(|subtask| !allocations.jobs_inside(Target::subtask(id, *subtask)).is_empty())
+        let has_steps = if self.is_unfinished(id) {
+            ended.iter().any(|subtask| !self.jobs_inside(Target::subtask(id, *subtask)).is_empty())
         } else {
-            !allocations.steps_of(id, None).is_empty()
+            !self.steps_of(id, None).is_empty()
         };
         if has_steps {
             return Err(still_stopping(id));
@@ -96,14 +92,14 @@ impl Admission<'_> {
     }
 
     /// Ended runs count against the limits on submissions again.
-    fn check_room_for_ended_runs(self, id: JobId, count: u64) -> Result<(), String> {
-        let index = &self.tables.queue_index;
-        let Some(entry) = self.tables.jobs().require_entry(id) else { return Ok(()) };
+    fn check_room_for_ended_runs(&self, id: JobId, count: u64) -> Result<(), String> {
+        let index = &self.queue_index;
+        let entry = &self.jobs[id];
         let request = &entry.resource_request;
         let Some(membership) = self.expected_membership(entry.uid, request) else { return Ok(()) };
         let mut limits = index.policy().limits_of(membership);
         limits.retain(|limit| !limit.is_replaced);
-        let queued = if self.tables.jobs().is_unfinished(id) {
+        let queued = if self.is_unfinished(id) {
             QueuedAmounts { submitted: count, ..QueuedAmounts::default() }
         } else {
             QueuedAmounts::of_request(request, entry.record.len(), count)
@@ -118,12 +114,12 @@ pub(crate) fn still_stopping(id: JobId) -> String {
 
 /// Lets these ended runs of a job wait again.
 pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<SubtaskId>) -> Vec<Request> {
-    let has_ended = !tables.jobs().is_unfinished(id);
+    let has_ended = !tables.is_unfinished(id);
     if has_ended && restore_job(tables, id).is_none() {
         return Vec::new();
     }
     let mut events = vec![JobEvent::RequeueEnded { subtasks: subtasks.clone() }];
-    if !has_ended && aftercorr::has_aftercorr_dependency(tables.jobs(), id) {
+    if !has_ended && aftercorr::has_aftercorr_dependency(tables, id) {
         // A task that has got its cores cannot be blocked any more, so it waits for the check of its dependency.
         events.push(JobEvent::Block { subtasks, is_blocked: true });
     }
@@ -131,12 +127,12 @@ pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<S
     if has_ended {
         requests.extend([Request::HoldBackIfWaiting(id), Request::RefreshJob(id)]);
         // Jobs that still depend on this job must watch it again. They have higher numbers.
-        for (other, entry) in tables.durable.jobs.iter_from(id) {
+        for (other, entry) in tables.jobs.iter_from(id) {
             let waits_for_job = entry.resource_request.waits.after.iter().any(|after| after.job == id);
             if entry.end.is_some() || !waits_for_job {
                 continue;
             }
-            if tables.jobs().is_held_back(other) {
+            if tables.is_held_back(other) {
                 requests.push(Request::HoldBackIfWaiting(other));
             } else {
                 requests.push(Request::RecheckBlockedTasks(other));
@@ -150,15 +146,15 @@ pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<S
 
 /// Takes a job out of the archive, and gives it its state machine back.
 fn restore_job(tables: &mut Tables, id: JobId) -> Option<()> {
-    let view = tables.jobs().require(id)?;
+    let view = tables.view_of(id);
     let subscriber_count = view.subscriber_count();
     let has_allocation = view.resource_request().own_allocation.is_some();
     let state = view.archived()?.decode().ok()?;
-    let spec = tables.jobs().spec_of(id)?.into_owned();
+    let spec = tables.spec_of(id)?.into_owned();
     tables.jobs.ended_mut().remove(id);
     let mut live = LiveJob::new(Job::from_durable(spec, state));
     live.subscriber_count = subscriber_count;
-    tables.jobs.insert(id, live);
+    tables.jobs[id].live = live;
     if has_allocation {
         tables.allocations.add_own(id);
     }

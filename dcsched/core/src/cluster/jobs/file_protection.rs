@@ -3,7 +3,7 @@
 
 use crate::cluster::request::Request;
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::{JobId, Jobs, NodeId, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::Outcome;
 use dc_model::cluster::RankProgress;
@@ -19,28 +19,28 @@ impl JobEntry {
     }
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job fails instead of running again if it is stopped after it has written files, which a rerun would
     /// overwrite.
     #[must_use]
-    pub fn protects_files(self, id: JobId) -> bool {
+    pub fn protects_files(&self, id: JobId) -> bool {
         matches!(self.decoded_job(id), Some(job) if job.protects_files())
     }
 }
 
 /// Whether a job's failed attempts are restarted only if their nodes report that this is harmless.
-pub(crate) fn restarts_need_evidence(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.decoded_job(id), Some(job) if job.spec().options.restarts_need_evidence())
+pub(crate) fn restarts_need_evidence(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.decoded_job(id), Some(job) if job.spec().options.restarts_need_evidence())
 }
 
 /// Notifies a job of the ranks whose progress reports show that they use checkpoints.
 pub(crate) fn record_use_of_checkpoints(
-    jobs: Jobs<'_>,
+    tables: &Tables,
     id: JobId,
     progress: &[RankProgress],
     polls_for_checkpoints: bool,
 ) -> Option<Request> {
-    let job = jobs.decoded_job(id)?;
+    let job = tables.decoded_job(id)?;
     let mut events = Vec::new();
     for &RankProgress { subtask, attempt, checkpoints, .. } in progress {
         if (polls_for_checkpoints || checkpoints > 0) && job.needs_evidence_for_restart(subtask) {
@@ -56,14 +56,14 @@ pub(crate) fn record_use_of_checkpoints(
 /// Returns the node name and the outcome of the job's attempt that was not run again because that would overwrite
 /// its files.
 fn attempt_denied_rerun(tables: &Tables, id: JobId) -> Option<(&str, Outcome)> {
-    let job = tables.jobs().decoded_job(id)?;
+    let job = tables.decoded_job(id)?;
     let entry = job.durable().subtasks.get(job.subtask_refused_rerun()?.index())?;
-    Some((tables.nodes().node_name(NodeId(entry.node)), entry.last_outcome?))
+    Some((tables.node_name(NodeId(entry.node)), entry.last_outcome?))
 }
 
 /// Returns the job that preempted this one, if the preemption ends this job because it may not run again.
 pub(super) fn preemptor_that_ended_job(tables: &Tables, id: JobId) -> Option<JobId> {
-    let entry = tables.jobs().require_entry(id)?;
+    let entry = &tables.jobs[id];
     if entry.is_run_preempted() && attempt_denied_rerun(tables, id).is_some() {
         return Some(entry.incidents().preemptions.by);
     }

@@ -6,7 +6,7 @@ use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::allocations::{NodePools, PoolCopy};
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::request::Request;
-use crate::cluster::{Admission, Allocations, JobId, JobSubmission, Jobs, NodeId, Nodes, Tables};
+use crate::cluster::{JobId, JobSubmission, NodeId, Tables};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::control::RebootStage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,19 +37,18 @@ impl GatherJobs {
     }
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether another job, or another allocation than this job's, has the node exclusively.
-    pub(super) fn is_exclusive_to_other(self, id: JobId, node: NodeId) -> bool {
-        let jobs = self.tables.jobs();
-        let Some(live_node) = self.tables.nodes.live(node) else { return false };
-        let own_allocation = jobs.allocation_of(id);
+    pub(super) fn is_exclusive_to_other(&self, id: JobId, node: NodeId) -> bool {
+        let Some(live_node) = self.nodes.live(node) else { return false };
+        let own_allocation = self.allocation_of(id);
         for &other in &live_node.jobs {
             if other == id || Some(other) == own_allocation {
                 continue;
             }
-            let is_exclusive = match self.tables.durable.allocations.get(&other) {
+            let is_exclusive = match self.durable.allocations.get(&other) {
                 Some(allocation) => allocation.request.nodes.exclusive,
-                None => jobs.is_exclusive(other) && !self.tables.allocations().is_inside_allocation(other),
+                None => self.is_exclusive(other) && !self.is_inside_allocation(other),
             };
             if is_exclusive {
                 return true;
@@ -57,32 +56,29 @@ impl Nodes<'_> {
         }
         false
     }
-}
 
-impl Allocations<'_> {
     /// Whether job `id` has a merge ahead, so that a job submitted into it is a gather.
-    pub(crate) fn takes_gather(self, id: JobId) -> bool {
-        let jobs = self.tables.jobs();
-        let Some(view) = jobs.get(id) else { return false };
-        if self.tables.durable.allocations.contains_key(&id) {
+    pub(crate) fn takes_gather(&self, id: JobId) -> bool {
+        let Some(view) = self.job(id) else { return false };
+        if self.durable.allocations.contains_key(&id) {
             return false;
         }
         if view.waits_for_merge() {
             return true;
         }
-        !jobs.is_being_stopped(id) && matches!(view.job(), Some(job) if job.spec().has_merge())
+        !self.is_being_stopped(id) && matches!(view.job(), Some(job) if job.spec().has_merge())
     }
 
     /// Whether job `id` is the gather of a job that has not ended.
     #[must_use]
-    pub fn is_gather(self, id: JobId) -> bool {
-        let Some(of) = self.tables.jobs().allocation_of(id) else { return false };
-        matches!(self.tables.gathers.by_job.get(&of), Some(gather) if gather.id == id)
+    pub fn is_gather(&self, id: JobId) -> bool {
+        let Some(of) = self.allocation_of(id) else { return false };
+        matches!(self.gathers.by_job.get(&of), Some(gather) if gather.id == id)
     }
 
     /// How long a gather may take for the results that job `of` has so far, in ns.
-    pub(super) fn gather_time_limit_ns(self, of: JobId) -> u64 {
-        let Some(job) = self.tables.jobs().decoded_job(of) else { return GATHER_BASE_TIME_NS };
+    pub(super) fn gather_time_limit_ns(&self, of: JobId) -> u64 {
+        let Some(job) = self.decoded_job(of) else { return GATHER_BASE_TIME_NS };
         let mut bytes = 0u64;
         for subtask in &job.durable().subtasks {
             if let Some(result) = &subtask.result {
@@ -91,22 +87,19 @@ impl Allocations<'_> {
         }
         GATHER_BASE_TIME_NS.saturating_add((bytes / GATHER_BYTES_PER_S_MIN).saturating_mul(SECOND_NS))
     }
-}
 
-impl Admission<'_> {
     /// Admits the gather job that collects the results of job `of`, and sets its time limit. Returns its core pools by
     /// node, or why it cannot start at once.
-    pub(crate) fn admit_gather(self, of: JobId, job: &mut JobSubmission) -> Result<NodePools, String> {
-        let jobs = self.tables.jobs();
-        let own = jobs.get(of).filter(|view| view.uid() == job.uid);
+    pub(crate) fn admit_gather(&self, of: JobId, job: &mut JobSubmission) -> Result<NodePools, String> {
+        let own = self.job(of).filter(|view| view.uid() == job.uid);
         let Some(merging) = own.and_then(|view| view.job()) else {
             return Err(format!("job {of} is another user's"));
         };
-        if !self.tables.config.allows_mpi_gather {
+        if !self.config.allows_mpi_gather {
             return Err(SWITCHED_OFF.to_owned());
         }
-        if let Some(last) = self.tables.gathers.by_job.get(&of)
-            && (!last.is_early || is_before_its_end(jobs, last.id))
+        if let Some(last) = self.gathers.by_job.get(&of)
+            && (!last.is_early || is_before_its_end(self, last.id))
         {
             return Err(format!("job {of} has had a gather already"));
         }
@@ -122,7 +115,7 @@ impl Admission<'_> {
         if !is_gather {
             return Err(format!("job {of} is no allocation: only the gather of its results runs in it"));
         }
-        let is_early = is_before_merge(jobs, of);
+        let is_early = is_before_merge(self, of);
         let mut pools = BTreeMap::new();
         for name in &request.nodes.only {
             match self.gather_pool(of, name, is_early) {
@@ -138,7 +131,7 @@ impl Admission<'_> {
             return Err(format!("a gather has one rank on each node with results of job {of}"));
         }
         if !is_early {
-            let max_ns = self.tables.allocations().gather_time_limit_ns(of);
+            let max_ns = self.gather_time_limit_ns(of);
             request.time_limit_ns = Some(request.time_limit_ns.unwrap_or(max_ns).min(max_ns));
         }
         Ok(pools)
@@ -146,27 +139,26 @@ impl Admission<'_> {
 
     /// Returns the named node and the pool that the gather of job `of` gets there, or what is wrong with that node.
     fn gather_pool(
-        self,
+        &self,
         of: JobId,
         name: &str,
         is_early: bool,
     ) -> Result<(NodeId, NodeCorePool), &'static str> {
-        let nodes = self.tables.nodes();
-        let node = match nodes.node_by_name(name) {
-            Some(node) if nodes.is_node_ready(node) => node,
+        let node = match self.node_by_name(name) {
+            Some(node) if self.is_node_ready(node) => node,
             _ => return Err("does not answer"),
         };
-        if let Some(RebootStage::Rebooting(_)) = nodes.reboot_stage(node) {
+        if let Some(RebootStage::Rebooting(_)) = self.reboot_stage(node) {
             return Err("is being rebooted");
         }
-        if nodes.is_exclusive_to_other(of, node) {
+        if self.is_exclusive_to_other(of, node) {
             return Err("runs an exclusive job");
         }
-        if is_early && self.tables.jobs().cores_on(of, node) == 0 {
+        if is_early && self.cores_on(of, node) == 0 {
             return Err("runs no rank of the job");
         }
-        if let Some(pool) = self.tables.allocations().core_pool_for_job(of, node)
-            && self.tables.rules().is_node_in_job_queue(of, node)
+        if let Some(pool) = self.core_pool_for_job(of, node)
+            && self.is_node_in_job_queue(of, node)
             && let Some(shared) = pool.shared_single_core_pool()
         {
             return Ok((node, shared));
@@ -175,17 +167,17 @@ impl Admission<'_> {
     }
 }
 
-fn is_before_merge(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.get(id), Some(view) if !view.waits_for_merge())
+fn is_before_merge(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.job(id), Some(view) if !view.waits_for_merge())
 }
 
 /// Whether a job is known, and its end is not even recorded.
-fn is_before_its_end(jobs: Jobs<'_>, id: JobId) -> bool {
-    matches!(jobs.get(id), Some(view) if view.ended_at().is_none())
+fn is_before_its_end(tables: &Tables, id: JobId) -> bool {
+    matches!(tables.job(id), Some(view) if view.ended_at().is_none())
 }
 
 pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodePools) {
-    let is_early = is_before_merge(tables.jobs(), of);
+    let is_early = is_before_merge(tables, of);
     if is_early {
         tables.early_gathers.add(id);
     }
@@ -199,7 +191,7 @@ pub(super) fn end_gather(tables: &mut Tables, of: JobId) -> Option<Request> {
     tables.early_gathers.remove(of);
     tables.allocations.remove_copy(PoolCopy::GatherOf(of));
     let gather = tables.gathers.by_job.remove(&of)?;
-    if !is_before_its_end(tables.jobs(), gather.id) {
+    if !is_before_its_end(tables, gather.id) {
         return None;
     }
     Some(Request::StopJob { job: gather.id, reason: STOPPED_BY_SIGTERM, why: format!("job {of} has ended") })
@@ -209,7 +201,7 @@ pub(super) fn end_gather(tables: &mut Tables, of: JobId) -> Option<Request> {
 /// results directly.
 pub(crate) fn stop_gathers(tables: &mut Tables) -> Vec<Request> {
     let mut requests = Vec::new();
-    for (job, entry) in tables.durable.jobs.iter() {
+    for (job, entry) in tables.jobs.iter() {
         let request = &entry.resource_request;
         if entry.end.is_none()
             && request.step.is_none()

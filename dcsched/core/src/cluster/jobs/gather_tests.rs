@@ -33,7 +33,7 @@ fn submit(
         ClusterAction::Refused { request, text, .. } if *request == u64::from(key) => Some(text.clone()),
         _ => None,
     });
-    refusal.map_or_else(|| Ok(world.cluster.jobs().job_by_uuid(uuid).unwrap()), Err)
+    refusal.map_or_else(|| Ok(world.cluster.tables().job_by_uuid(uuid).unwrap()), Err)
 }
 
 /// Sets up nodes a and b of one core, and a job with a merge that computes on both.
@@ -121,7 +121,7 @@ fn wait_seconds(world: &mut TestCluster, seconds: u64) {
 }
 
 fn is_stopped(world: &TestCluster, id: JobId) -> bool {
-    !matches!(world.cluster.jobs().get(id).unwrap().phase(), JobPhase::Running)
+    !matches!(world.cluster.tables().job(id).unwrap().phase(), JobPhase::Running)
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn gather_preempts_nothing() {
 fn gather_time_limit_follows_from_result_size() {
     let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
     let id = submit_gather(&mut world, 4, job, &["a", "b"]).unwrap();
-    assert_eq!(world.cluster.jobs().get(id).unwrap().time_limit_ns(), Some(70 * SECOND));
+    assert_eq!(world.cluster.tables().job(id).unwrap().time_limit_ns(), Some(70 * SECOND));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(crate) fn fail_script_with_running_step(tables: &mut Tables, id: JobId, repo
 /// Records that a user has stopped a job, so that its script need not wait for it. This is not in the journal: after a
 /// restart of the scheduler, the script's end may as well be the cause of the stop.
 pub(crate) fn on_stop_requested(tables: &mut Tables, id: JobId) {
-    if tables.jobs().allocation_of(id).is_some()
+    if tables.allocation_of(id).is_some()
         && let Some(live) = tables.jobs.live_mut(id)
     {
         live.faults_mut().is_stopped_on_request = true;
@@ -34,24 +34,23 @@ pub(crate) fn on_stop_requested(tables: &mut Tables, id: JobId) {
 }
 
 fn has_running_step(tables: &Tables, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-    let jobs = tables.jobs();
-    let script = match jobs.decoded_kind(id) {
+    let script = match tables.decoded_kind(id) {
         Some(JobKind::Script) => Target::whole(id),
         Some(JobKind::Array) => Target::subtask(id, subtask),
         _ => return false,
     };
     // An interrupted run is repeated whatever its status is.
-    let is_interrupted = jobs.is_being_requeued(id)
-        || jobs.has_lost_step(id, subtask, attempt)
-        || jobs.attempt_knows_of_stop(id, subtask, attempt);
-    if is_interrupted || !jobs.is_attempt_current(id, subtask, attempt) {
+    let is_interrupted = tables.is_being_requeued(id)
+        || tables.has_lost_step(id, subtask, attempt)
+        || tables.attempt_knows_of_stop(id, subtask, attempt);
+    if is_interrupted || !tables.is_attempt_current(id, subtask, attempt) {
         return false;
     }
-    tables.allocations().jobs_inside(script).into_iter().any(|step| is_running_step(tables, step))
+    tables.jobs_inside(script).into_iter().any(|step| is_running_step(tables, step))
 }
 
 fn is_running_step(tables: &Tables, id: JobId) -> bool {
-    let Some(view) = tables.jobs().get(id) else { return false };
+    let Some(view) = tables.job(id) else { return false };
     let Some(live) = tables.jobs.live(id) else { return false };
     matches!(view.kind(), JobKind::Step | JobKind::Nested)
         && !matches!(view.phase(), JobPhase::Ended(_))

@@ -16,7 +16,7 @@ pub(crate) fn retry_with_more_memory(
     (subtask, attempt): (SubtaskId, Attempt),
     out: &mut Vec<ClusterAction>,
 ) -> bool {
-    let Some(view) = tables.jobs().get(id) else { return false };
+    let Some(view) = tables.job(id) else { return false };
     if view.phase() != JobPhase::Running || view.is_cancelled(subtask) {
         return false;
     }
@@ -41,16 +41,15 @@ pub(crate) fn retry_with_more_memory(
         tables.pass.drop_previous_backfill(id);
         tables.jobs.mark_changed(id);
     }
-    if let Some(live) = tables.jobs.require_live_mut(id) {
-        live.faults_mut().memory_retries.insert(subtask, attempt);
-    }
+    let live = &mut tables.jobs[id].live;
+    live.faults_mut().memory_retries.insert(subtask, attempt);
     true
 }
 
 /// The list includes tasks whose nodes have not reported since a restart.
 fn running_tasks(tables: &Tables, id: JobId) -> Vec<SubtaskId> {
     let mut running = Vec::new();
-    let Some(job) = tables.jobs().decoded_job(id) else { return running };
+    let Some(job) = tables.decoded_job(id) else { return running };
     for (index, entry) in job.durable().subtasks.iter().enumerate() {
         if entry.phase == SubtaskPhase::Computing {
             running.push(SubtaskId(index as u32));

@@ -2,7 +2,7 @@
 //! their checkpoints and results, until they are forgotten. docs/design/cluster-states.md has the rules.
 
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::{ClusterAction, JobId, Jobs, NodeId, Tables};
+use crate::cluster::{ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::{ArchivedJobState, DurableSubtaskState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::exit;
@@ -47,19 +47,19 @@ impl JobEntry {
     }
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether an ended step has left checkpoints or results, and its script may still come back for them.
-    pub(super) fn awaits_its_scripts_rerun(self, id: JobId) -> bool {
-        let Some(entry) = self.require_entry(id) else { return false };
+    pub(super) fn awaits_its_scripts_rerun(&self, id: JobId) -> bool {
+        let entry = &self.jobs[id];
         let request = &entry.resource_request;
         let Some(script) = request.allocation else { return false };
         request.continues_in_rerun && request.waits.awaits_resume && self.is_unfinished(script)
     }
 
     /// The nodes that an ended job has run on, in this run and in those that it was resumed from.
-    pub(super) fn nodes_with_files(self, id: JobId) -> Vec<NodeId> {
-        if let Some(live) = self.jobs.require_live(id)
-            && let Some(past) = &live.archived
+    pub(super) fn nodes_with_files(&self, id: JobId) -> Vec<NodeId> {
+        let live = &self.jobs[id].live;
+        if let Some(past) = &live.archived
             && let Ok(state) = past.decode()
         {
             return state.nodes.into_iter().map(NodeId).collect();
@@ -70,8 +70,8 @@ impl Jobs<'_> {
 
 /// Journals that nodes keep the results of a job that is about to succeed without a merge, so that a dcrun can fetch them.
 pub(super) fn keep_unmerged_results(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(entry) = tables.jobs().require_entry(id) else { return };
-    let Some(job) = tables.jobs().decoded_job(id) else { return };
+    let entry = &tables.jobs[id];
+    let Some(job) = tables.decoded_job(id) else { return };
     // The results of --map go into a store if they are not merged.
     let is_delivered = job.spec().has_merge() || job.spec().options.declining_status.is_some();
     let has_results = job.durable().subtasks.iter().any(|subtask| subtask.result.is_some());
@@ -83,15 +83,15 @@ pub(super) fn keep_unmerged_results(tables: &mut Tables, id: JobId, out: &mut Ve
 /// Journals that nodes keep a job's checkpoints and results for a resume. For a job that is about to end early and
 /// may have such files.
 pub(super) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(entry) = tables.jobs().require_entry(id) else { return };
-    let Some(live) = tables.jobs.require_live(id) else { return };
+    let entry = &tables.jobs[id];
+    let live = &tables.jobs[id].live;
     let request = &entry.resource_request;
     let subtasks: &[DurableSubtaskState] = match &live.job {
         Some(job) => &job.durable().subtasks,
         None => &[],
     };
     // A node may have been lost before it reported the checkpoints of which it left copies.
-    let is_lost = |node| matches!(tables.nodes().get(node), Some(view) if !view.is_connected());
+    let is_lost = |node| matches!(tables.node(node), Some(view) if !view.is_connected());
     let may_have_copies =
         request.continues_in_rerun && subtasks.iter().any(|subtask| is_lost(NodeId(subtask.node)));
     // A resume skips a script's finished steps, so they count as its checkpoints.
@@ -116,10 +116,10 @@ pub(super) fn keep_files_for_resume(tables: &mut Tables, id: JobId, out: &mut Ve
 /// Opens starters for a resumed job on the nodes of its earlier runs. Only a starter can read another user's
 /// checkpoints for the node that needs them.
 pub(super) fn open_starters_on_earlier_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(job) = tables.jobs().decoded_job(id) else { return };
+    let Some(job) = tables.decoded_job(id) else { return };
     let Some(before) = job.spec().resume_state.clone() else { return };
     for node in before.nodes.iter().copied().map(NodeId) {
-        let is_connected = matches!(tables.nodes().get(node), Some(view) if view.is_connected());
+        let is_connected = matches!(tables.node(node), Some(view) if view.is_connected());
         if is_connected && tables.set_has_starter(id, node, true) {
             out.push(ClusterAction::OpenStarter { node, job: id });
         }
@@ -128,12 +128,12 @@ pub(super) fn open_starters_on_earlier_nodes(tables: &mut Tables, id: JobId, out
 
 /// Removes the kept files of a job that is about to be forgotten. A disconnected node removes its files when it
 /// registers.
-pub(super) fn remove_kept_files(jobs: Jobs<'_>, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(entry) = jobs.require_entry(id) else { return };
+pub(super) fn remove_kept_files(tables: &Tables, id: JobId, out: &mut Vec<ClusterAction>) {
+    let entry = &tables.jobs[id];
     if !entry.keeps_files() || entry.resource_request.keep_dirs {
         return;
     }
-    for node in jobs.nodes_with_files(id) {
+    for node in tables.nodes_with_files(id) {
         out.push(ClusterAction::CloseStarter { node, job: entry.uuid, remove: true });
     }
 }

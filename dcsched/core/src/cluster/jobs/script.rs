@@ -3,20 +3,20 @@
 use super::step_failure;
 use crate::cluster::allocations::allocation;
 use crate::cluster::request::Request;
-use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, JobKind, Jobs, NodeId, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId, Tables};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick, exit};
 
-impl Jobs<'_> {
-    pub(crate) fn is_script(self, id: JobId) -> bool {
-        matches!(self.get(id), Some(view) if view.is_script())
+impl Tables {
+    pub(crate) fn is_script(&self, id: JobId) -> bool {
+        matches!(self.job(id), Some(view) if view.is_script())
     }
 
     /// Returns the outcome to record for an attempt that has ended without being stopped by dc.
     pub(crate) fn effective_outcome(
-        self,
+        &self,
         id: JobId,
         subtask: SubtaskId,
         began: Tick,
@@ -36,8 +36,8 @@ impl Jobs<'_> {
     }
 
     /// Whether a step of a script, or of the run of a task that `began` then, has run out of memory.
-    fn had_step_out_of_memory(self, id: JobId, subtask: SubtaskId, began: Tick) -> bool {
-        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+    fn had_step_out_of_memory(&self, id: JobId, subtask: SubtaskId, began: Tick) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
         let incidents = entry.incidents();
         if incidents.tasks_out_of_memory.is_empty() {
             return incidents.has_step_out_of_memory && self.decoded_kind(id) != Some(JobKind::Array);
@@ -50,42 +50,38 @@ impl Jobs<'_> {
     }
 
     /// Whether a script that is no array was interrupted, and has not been launched again.
-    pub(crate) fn awaits_rerun(self, id: JobId) -> bool {
-        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+    pub(crate) fn awaits_rerun(&self, id: JobId) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
         !entry.incidents().interruptions.awaiting_rerun().is_empty()
             && self.decoded_kind(id) != Some(JobKind::Array)
     }
-}
 
-impl Allocations<'_> {
     /// Whether a script may not start on the nodes that it holds, and has to wait for nodes again.
-    pub(super) fn must_change_nodes(self, id: JobId) -> bool {
-        let Some(held) = self.tables.durable.allocations.get(&id) else { return false };
+    pub(super) fn must_change_nodes(&self, id: JobId) -> bool {
+        let Some(held) = self.durable.allocations.get(&id) else { return false };
         if held.started_at.is_none() {
             return false;
         }
-        let Some(entry) = self.tables.jobs().require_entry(id) else { return false };
-        let Some(live) = self.tables.jobs.live(id) else { return false };
-        let nodes = self.tables.nodes();
-        let is_bad = |node: &NodeId| !nodes.is_node_in_service(*node) || nodes.has_node_refused(*node, id);
+        let entry = &self.jobs[id];
+        let Some(live) = self.jobs.live(id) else { return false };
+        let is_bad = |node: &NodeId| !self.is_node_in_service(*node) || self.has_node_refused(*node, id);
         let is_unfit = live.is_held_back
             || held.missing_node_count() > 0
             || held.cpus_by_node.keys().any(is_bad)
-            || (entry.started_at.is_some() && self.tables.jobs().awaits_rerun(id));
+            || (entry.started_at.is_some() && self.awaits_rerun(id));
         is_unfit && !self.is_moving_placeholder(id)
     }
 
     /// Whether a node that a script holds is not ready. A script starts on all its nodes or not at all.
-    pub(super) fn has_unready_node(self, id: JobId) -> bool {
-        let Some(held) = self.tables.jobs().allocation_cpus(id) else { return false };
-        let nodes = self.tables.nodes();
-        held.keys().any(|node| !nodes.is_node_ready(*node)) && !self.is_moving_placeholder(id)
+    pub(super) fn has_unready_node(&self, id: JobId) -> bool {
+        let Some(held) = self.allocation_cpus(id) else { return false };
+        held.keys().any(|node| !self.is_node_ready(*node)) && !self.is_moving_placeholder(id)
     }
 
     /// Whether a script's allocation still includes this node. True for an array without an allocation, whose tasks
     /// hold the nodes that they run on.
-    pub(crate) fn script_holds_node(self, script: JobId, node: NodeId) -> bool {
-        match self.tables.jobs().allocation_cpus(script) {
+    pub(crate) fn script_holds_node(&self, script: JobId, node: NodeId) -> bool {
+        match self.allocation_cpus(script) {
             Some(held) => held.contains_key(&node),
             None => true,
         }
@@ -100,7 +96,7 @@ pub(crate) fn reinstate_attempts(
     id: JobId,
     held: &[HeldAttempt],
 ) -> Vec<Request> {
-    let Some(view) = tables.jobs().get(id) else { return Vec::new() };
+    let Some(view) = tables.job(id) else { return Vec::new() };
     if !view.is_script() {
         return Vec::new();
     }
@@ -139,8 +135,8 @@ pub(super) fn record_rerun_if_interrupted(
     attempt: Attempt,
     out: &mut Vec<ClusterAction>,
 ) {
-    if let Some(entry) = tables.jobs().require_entry(id)
-        && let Some(interruption) = entry.incidents().interruptions.get(subtask)
+    let entry = &tables.jobs[id];
+    if let Some(interruption) = entry.incidents().interruptions.get(subtask)
         && let Some(lost) = interruption.attempt
         && lost < attempt
     {
@@ -151,23 +147,22 @@ pub(super) fn record_rerun_if_interrupted(
 
 /// Forgets that a step of a task's last run was out of memory, as the replay of the rerun's record does.
 pub(super) fn on_task_rerun(tables: &mut Tables, id: JobId, subtask: SubtaskId) {
-    if let Some(array) = tables.jobs().decoded_array(id)
+    if let Some(array) = tables.decoded_array(id)
         && let Some(index) = array.index(subtask)
     {
-        tables.durable.on_task_rerun(id, index);
+        tables.on_task_rerun(id, index);
     }
 }
 
 /// Makes a running script wait for other nodes in place of those that are lost, unless the loss has ended its run.
 fn replace_lost_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let jobs = tables.jobs();
-    if let Some(job) = jobs.decoded_job(id)
+    if let Some(job) = tables.decoded_job(id)
         && let Some(script) = job.running(SubtaskId(0))
-        && jobs.has_lost_step(id, SubtaskId(0), script.attempt)
+        && tables.has_lost_step(id, SubtaskId(0), script.attempt)
     {
         return;
     }
-    let Some(held) = tables.jobs().allocation_cpus(id) else { return };
+    let Some(held) = tables.allocation_cpus(id) else { return };
     let is_lost = |node: &NodeId| matches!(tables.durable.nodes.get(node), Some(record) if !record.is_up);
     let lost: Vec<NodeId> = held.keys().copied().filter(is_lost).collect();
     for node in lost {
@@ -181,25 +176,23 @@ impl Cluster {
         while let Some(id) = self.tables.jobs.pop_script_to_check() {
             let requests = step_failure::stop_interrupted_runs(&self.tables, id);
             self.perform(now, requests, out);
-            let jobs = self.tables.jobs();
-            let Some(view) = jobs.get(id) else { continue };
-            if !self.tables.allocations().must_change_nodes(id) || jobs.is_being_requeued(id) {
+            let Some(view) = self.tables.job(id) else { continue };
+            if !self.tables.must_change_nodes(id) || self.tables.is_being_requeued(id) {
                 continue;
             }
-            if self.tables.allocations().has_lost_placeholder(id) {
+            if self.tables.has_lost_placeholder(id) {
                 self.stop_job(now, id, StopReason::Error, "all its nodes have failed".to_owned(), out);
             } else if view.kind() == JobKind::Interactive
                 && view.phase() == JobPhase::Running
-                && !jobs.is_held_back(id)
+                && !self.tables.is_held_back(id)
                 && matches!(view.job(), Some(job) if job.is_idle() && job.waiting_count() > 0)
             {
                 // An srun or salloc cannot be requeued, and would keep its nodes without ever starting.
                 let why = "one of its nodes has failed or was drained before it could start".to_owned();
-                if let Some(live) = self.tables.jobs.require_live_mut(id) {
-                    live.faults_mut().is_node_down = true;
-                }
+                let live = &mut self.tables.jobs[id].live;
+                live.faults_mut().is_node_down = true;
                 self.stop_job(now, id, StopReason::Error, why, out);
-            } else if !jobs.has_active_attempts(id) {
+            } else if !self.tables.has_active_attempts(id) {
                 self.perform(now, [Request::RequeueJob(id)], out);
             } else if view.phase() == JobPhase::Running {
                 replace_lost_nodes(&mut self.tables, id, out);

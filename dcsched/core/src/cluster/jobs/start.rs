@@ -4,20 +4,18 @@ use super::{ended, step};
 use crate::cluster::allocations::allocation;
 use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::state::entries::ReplayedJobState;
-use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, JobId, Tables};
 use dc_job::job::{ArchivedJobState, Job, JobEvent, JobPhase};
 use dc_model::Tick;
 
 fn recover_ended_job(tables: &mut Tables, now: Tick, id: JobId, past: ArchivedJobState) {
-    tables.jobs.insert(id, LiveJob::undecoded());
     step::reserve_step_number(tables, id);
     ended::archive_job(tables, now, id, Some(past));
 }
 
 impl Cluster {
     pub(crate) fn start_job(&mut self, now: Tick, id: JobId, job: Job, out: &mut Vec<ClusterAction>) {
-        self.tables.jobs.insert(id, LiveJob::new(job));
+        self.tables.jobs[id].live.set_job(job);
         allocation::enter_allocation(&mut self.tables, id);
         self.hold_back_if_waiting(id);
         self.tables.set_orphan_deadline(now, id);
@@ -29,7 +27,6 @@ impl Cluster {
         if self.tables.jobs.spec_decoder().is_none() {
             return;
         }
-        self.tables.jobs.insert(id, LiveJob::undecoded());
         allocation::enter_allocation(&mut self.tables, id);
         self.tables.set_orphan_deadline(now, id);
         if !self.hold_back_if_waiting(id) {
@@ -40,7 +37,7 @@ impl Cluster {
     /// Recovers a job after replay: a job without decisions is queued, an unfinished one continues, an ended one is
     /// archived.
     pub(crate) fn recover_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        let replayed = self.tables.durable.jobs.get_mut(&id).and_then(|entry| entry.replayed.take());
+        let replayed = self.tables.jobs.get_mut(id).and_then(|entry| entry.replayed.take());
         let (spec, durable) = match replayed {
             None => return self.add_undecoded_job(now, id),
             Some(ReplayedJobState::Archived(past)) => {
@@ -48,17 +45,17 @@ impl Cluster {
             }
             Some(ReplayedJobState::Unfinished(open)) => *open,
         };
-        self.tables.durable.complete_kind(id, &spec);
+        self.tables.complete_kind(id, &spec);
         if let Some(past) = ArchivedJobState::from_durable(&durable) {
             return recover_ended_job(&mut self.tables, now, id, past);
         }
         let phase = durable.phase;
         let epoch = durable.epoch;
-        let job = Job::from_durable(self.tables.jobs().with_present_size(id, spec), durable);
+        let job = Job::from_durable(self.tables.with_present_size(id, spec), durable);
         if phase == JobPhase::New {
             return self.start_job(now, id, job, out);
         }
-        self.tables.jobs.insert(id, LiveJob::new(job));
+        self.tables.jobs[id].live.set_job(job);
         allocation::enter_allocation(&mut self.tables, id);
         self.hold_back_if_waiting(id);
         self.tables.set_orphan_deadline(now, id);
@@ -66,15 +63,14 @@ impl Cluster {
         self.tables.jobs.mark_unreconciled(id);
         let since = self.downtime.previous_scheduler_seen(now);
         self.downtime.suspect_stall(&self.tables, id, since, ChargedLoad::default());
-        let Some(entry) = self.tables.jobs().require_entry(id) else { return };
+        let entry = &self.tables.jobs[id];
         let cancel = JobEvent::Cancel { subtasks: entry.incidents().stops.cancelled_subtasks() };
         let requeue = JobEvent::Requeue { subtasks: self.tables.durable.tasks.requeued_tasks(id) };
         let started_at = entry.started_at;
         self.step_job_with_events(now, id, [JobEvent::Recover, cancel, requeue], out);
         // Reports add up the wall times of epochs, so the job's clock starts again only with a new one.
-        if let Some(live) = self.tables.jobs.require_live_mut(id)
-            && matches!(&live.job, Some(job) if job.durable().epoch == epoch)
-        {
+        let live = &mut self.tables.jobs[id].live;
+        if matches!(&live.job, Some(job) if job.durable().epoch == epoch) {
             live.recovered_start = started_at;
         }
     }

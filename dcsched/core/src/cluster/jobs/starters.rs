@@ -3,46 +3,40 @@
 use crate::cluster::allocations::task_allocations;
 use crate::cluster::nodes::reconcile;
 use crate::cluster::occupancy::end;
-use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Nodes, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::{GiveUp, JobUuid, Tick};
 
-impl Jobs<'_> {
+impl Tables {
     /// Returns the unfinished job with this UUID. If there is none, the error says whether nodes should remove the
     /// job's directories.
-    pub(crate) fn unfinished_job_by_uuid(self, uuid: JobUuid) -> Result<JobId, bool> {
+    pub(crate) fn unfinished_job_by_uuid(&self, uuid: JobUuid) -> Result<JobId, bool> {
         if let Some(&id) = self.durable.job_by_uuid.get(&uuid) {
             if self.is_unfinished(id) {
                 return Ok(id);
             }
-            if let Some(entry) = self.require_entry(id) {
-                return Err(!entry.keeps_files());
-            }
+            let entry = &self.jobs[id];
+            return Err(!entry.keeps_files());
         }
         // After a restore, an unknown job may be younger than the backup.
         Err(self.durable.last_job_at_restore == JobId::NONE)
     }
-}
 
-impl Nodes<'_> {
     /// Whether nodes lose a job's directories at the latest when it is forgotten. With `--keep` they do not.
     #[must_use]
-    pub fn will_remove_directories(self, uuid: JobUuid) -> bool {
-        let jobs = self.tables.jobs();
-        let Some(id) = jobs.job_by_uuid(uuid) else { return false };
-        matches!(jobs.require_entry(id), Some(entry) if !entry.resource_request.keep_dirs)
+    pub fn will_remove_directories(&self, uuid: JobUuid) -> bool {
+        let Some(id) = self.job_by_uuid(uuid) else { return false };
+        !self.jobs[id].resource_request.keep_dirs
     }
 
     /// The event that tells a job whether it may launch on a node.
-    pub(crate) fn node_usability_event(self, id: JobId, node: NodeId) -> JobEvent {
+    pub(crate) fn node_usability_event(&self, id: JobId, node: NodeId) -> JobEvent {
         JobEvent::NodeWithdrawn {
             node: node.0,
             is_withdrawn: !self.is_node_usable_for(id, node) || self.has_node_refused(node, id),
         }
     }
-}
 
-impl Tables {
     /// Requests a starter on a node if the job has none there.
     pub(crate) fn open_starters(&mut self, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
         if !self.set_has_starter(id, node, true) {
@@ -50,9 +44,9 @@ impl Tables {
         }
         out.push(ClusterAction::OpenStarter { node, job: id });
         // The script's starter removes the TMPDIR that its steps use on this node.
-        let Some(entry) = self.jobs().require_entry(id) else { return };
+        let entry = &self.jobs[id];
         let Some(script) = entry.resource_request.allocation else { return };
-        let Some(kind) = self.jobs().decoded_kind(script) else { return };
+        let Some(kind) = self.decoded_kind(script) else { return };
         if kind.runs_script() && self.set_has_starter(script, node, true) {
             out.push(ClusterAction::OpenStarter { node, job: script });
         }
@@ -67,16 +61,15 @@ pub(crate) fn on_unused_directory(
     uuid: JobUuid,
     out: &mut Vec<ClusterAction>,
 ) {
-    match tables.jobs().unfinished_job_by_uuid(uuid) {
+    match tables.unfinished_job_by_uuid(uuid) {
         Ok(id) => note_leftover_directory(tables, id, node),
         Err(remove) => out.push(ClusterAction::CloseStarter { node, job: uuid, remove }),
     }
 }
 
 fn note_leftover_directory(tables: &mut Tables, id: JobId, node: NodeId) {
-    if let Some(live) = tables.jobs.require_live_mut(id) {
-        live.faults_mut().leftover_dir_nodes.insert(node);
-    }
+    let live = &mut tables.jobs[id].live;
+    live.faults_mut().leftover_dir_nodes.insert(node);
 }
 
 impl Cluster {
@@ -92,8 +85,8 @@ impl Cluster {
         if asked {
             return;
         }
-        match self.tables.jobs().unfinished_job_by_uuid(uuid) {
-            Ok(id) if self.tables.nodes().is_before_first_launch(id, node) => {
+        match self.tables.unfinished_job_by_uuid(uuid) {
+            Ok(id) if self.tables.is_before_first_launch(id, node) => {
                 self.tables.set_has_starter(id, node, false);
                 note_leftover_directory(&mut self.tables, id, node);
             }
@@ -106,7 +99,7 @@ impl Cluster {
                 {
                     self.downtime.credit_lost_attempts(&mut self.tables.effects(out), now, id, node, since);
                     // The starter has gone with its node, so its subtasks run again unasked.
-                    if super::file_protection::restarts_need_evidence(self.tables.jobs(), id) {
+                    if super::file_protection::restarts_need_evidence(&self.tables, id) {
                         self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
                     }
                 }
@@ -154,8 +147,7 @@ impl Cluster {
     /// If a node has become usable or unusable for new work, notifies the jobs that have cores there.
     pub(crate) fn notify_node_usability(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
         self.tables.update_free_node(node);
-        let nodes = self.tables.nodes();
-        let usability = (nodes.is_node_ready(node), nodes.is_node_usable(node));
+        let usability = (self.tables.is_node_ready(node), self.tables.is_node_usable(node));
         let Some(live) = self.tables.nodes.live_mut(node) else { return };
         if live.notified_usability == usability {
             return;
@@ -163,7 +155,7 @@ impl Cluster {
         live.notified_usability = usability;
         let ids: Vec<JobId> = live.jobs.iter().copied().collect();
         for id in ids {
-            self.step_job(now, id, self.tables.nodes().node_usability_event(id, node), out);
+            self.step_job(now, id, self.tables.node_usability_event(id, node), out);
         }
         self.tables.pass.request_pass();
     }

@@ -10,7 +10,7 @@ use crate::cluster::allocations::PoolCopy;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::{Allocations, ClusterAction, JobId, Jobs, NodeId, RunId, Tables};
+use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_job::core_pool::RankPlacement;
 use dc_job::job::launch_order::distinct_nodes;
 use dc_job::job::{Job, JobEvent};
@@ -62,17 +62,17 @@ pub(crate) fn script_subtask(script: &Job, task: Option<u32>) -> Option<SubtaskI
     }
 }
 
-impl<'a> Jobs<'a> {
-    pub(crate) fn step_request_of(self, id: JobId) -> Option<(RunId, &'a ResourceRequest, &'a StepRequest)> {
-        let request = &self.durable.jobs.get(&id)?.resource_request;
+impl Tables {
+    pub(crate) fn step_request_of(&self, id: JobId) -> Option<(RunId, &ResourceRequest, &StepRequest)> {
+        let request = &self.jobs.get(id)?.resource_request;
         let step = request.step.as_deref()?;
         Some((RunId::new(request.allocation?, step.task), request, step))
     }
 
     /// The node and cores on which a running script, or the array task with this index, is placed.
     #[must_use]
-    pub fn placement_of(self, script: JobId, task: Option<u32>) -> Option<&'a RankPlacement> {
-        let view = self.get(script)?;
+    pub fn placement_of(&self, script: JobId, task: Option<u32>) -> Option<&RankPlacement> {
+        let view = self.job(script)?;
         if !view.kind().runs_script() {
             return None;
         }
@@ -82,26 +82,23 @@ impl<'a> Jobs<'a> {
     }
 
     /// Whether a step has devices that all its tasks on a node share.
-    pub(crate) fn step_shares_devices(self, id: JobId) -> bool {
+    pub(crate) fn step_shares_devices(&self, id: JobId) -> bool {
         matches!(self.step_request_of(id), Some((.., step)) if step.resources.is_some())
     }
-}
 
-impl Allocations<'_> {
     /// Returns the unfinished steps and other jobs that run in a script. With `task`, those of the array's other tasks
     /// are left out.
     #[must_use]
-    pub fn steps_of(self, script: JobId, task: Option<u32>) -> Vec<JobId> {
+    pub fn steps_of(&self, script: JobId, task: Option<u32>) -> Vec<JobId> {
         let mut ids: BTreeSet<JobId> = match task {
-            Some(_) => self.tables.steps.steps_of_run(RunId::new(script, task)).collect(),
-            None => self.tables.steps.steps_of_job(script).collect(),
+            Some(_) => self.steps.steps_of_run(RunId::new(script, task)).collect(),
+            None => self.steps.steps_of_job(script).collect(),
         };
-        let jobs = self.tables.jobs();
-        for &id in self.of_job(script).flat_map(|allocation| allocation.jobs()) {
-            if id == script || jobs.step_request_of(id).is_some() {
+        for &id in self.allocation_for_job(script).flat_map(|allocation| allocation.jobs()) {
+            if id == script || self.step_request_of(id).is_some() {
                 continue;
             }
-            let own_task = jobs.array_task_of(id);
+            let own_task = self.array_task_of(id);
             if task.is_none() || own_task.is_none() || own_task == task {
                 ids.insert(id);
             }
@@ -110,18 +107,18 @@ impl Allocations<'_> {
     }
 
     /// The jobs that a task has submitted and that have not ended, without its srun steps.
-    fn jobs_of_task(self, array: JobId, index: u32) -> impl Iterator<Item = JobId> {
-        let inside = self.of_run(RunId::new(array, Some(index))).into_iter().flat_map(|held| held.jobs());
-        inside.copied().filter(move |id| self.tables.jobs().array_task_of(*id) == Some(index))
+    fn jobs_of_task(&self, array: JobId, index: u32) -> impl Iterator<Item = JobId> {
+        let inside =
+            self.allocation_for_run(RunId::new(array, Some(index))).into_iter().flat_map(|held| held.jobs());
+        inside.copied().filter(move |id| self.array_task_of(*id) == Some(index))
     }
 
     /// The unfinished steps and other jobs in a job's own allocation, or in a task of an array.
-    pub(crate) fn jobs_inside(self, Target { job, subtask }: Target) -> Vec<JobId> {
+    pub(crate) fn jobs_inside(&self, Target { job, subtask }: Target) -> Vec<JobId> {
         let Some(subtask) = subtask else { return self.inner_jobs(job).collect() };
-        match self.tables.jobs().decoded_array(job).and_then(|array| array.index(subtask)) {
+        match self.decoded_array(job).and_then(|array| array.index(subtask)) {
             Some(index) => {
-                let mut jobs: Vec<JobId> =
-                    self.tables.steps.steps_of_run(RunId::new(job, Some(index))).collect();
+                let mut jobs: Vec<JobId> = self.steps.steps_of_run(RunId::new(job, Some(index))).collect();
                 jobs.extend(self.jobs_of_task(job, index));
                 jobs
             }
@@ -132,13 +129,13 @@ impl Allocations<'_> {
     /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart, or its
     /// placeholder is to be launched again. Its steps cannot be judged until then.
     #[must_use]
-    pub fn is_script_unreported(self, script: JobId, task: Option<u32>) -> bool {
-        if let Some(allocation) = self.of_run(RunId::new(script, task))
-            && allocation.holdings().any(|held| self.tables.nodes.is_unreported(held.node))
+    pub fn is_script_unreported(&self, script: JobId, task: Option<u32>) -> bool {
+        if let Some(allocation) = self.allocation_for_run(RunId::new(script, task))
+            && allocation.holdings().any(|held| self.nodes.is_unreported(held.node))
         {
             return true;
         }
-        if let Some(job) = self.tables.jobs().decoded_job(script)
+        if let Some(job) = self.decoded_job(script)
             && let Some(subtask) = script_subtask(job, task)
             && let Some(state) = job.durable().subtasks.get(subtask.index())
             && job.is_unreported(subtask, state.attempt)
@@ -149,15 +146,15 @@ impl Allocations<'_> {
     }
 
     /// The copy of its script's cores that a step uses; `None` if the job uses the pools of its allocation.
-    pub(crate) fn pool_copy_of_step(self, id: JobId) -> Option<PoolCopy> {
-        if self.tables.steps.unfinished.is_empty() {
+    pub(crate) fn pool_copy_of_step(&self, id: JobId) -> Option<PoolCopy> {
+        if self.steps.unfinished.is_empty() {
             return None;
         }
-        let (run, _, step) = self.tables.jobs().step_request_of(id)?;
+        let (run, _, step) = self.step_request_of(id)?;
         if step.overlaps {
             return Some(PoolCopy::OverlappingStep(id));
         }
-        if let Some(script) = self.tables.durable.jobs.get(&run.job) {
+        if let Some(script) = self.jobs.get(run.job) {
             let request = &script.resource_request;
             // The steps of a script that counts threads have pools of threads.
             let counts_threads = matches!(&request.shape, Some(shape) if shape.counts_threads);
@@ -169,24 +166,24 @@ impl Allocations<'_> {
     }
 
     /// Whether the jobs in a script have different pools.
-    pub(crate) fn has_steps_with_pools(self, script: JobId) -> bool {
-        if self.tables.allocations.has_any_of_tasks(script) {
+    pub(crate) fn has_steps_with_pools(&self, script: JobId) -> bool {
+        if self.allocations.has_any_of_tasks(script) {
             return true;
         }
-        self.tables.steps.steps_of_job(script).any(|id| self.pool_copy_of_step(id).is_some())
+        self.steps.steps_of_job(script).any(|id| self.pool_copy_of_step(id).is_some())
     }
 }
 
 /// Creates a step's own core pools on the nodes that have registered.
 pub(crate) fn create_step_pools(tables: &mut Tables, id: JobId) {
-    let Some(copy) = tables.allocations().pool_copy_of_step(id) else { return };
-    let Some((run, request, step)) = tables.jobs().step_request_of(id) else { return };
+    let Some(copy) = tables.pool_copy_of_step(id) else { return };
+    let Some((run, request, step)) = tables.step_request_of(id) else { return };
     if let Some(pools) = tables.allocations.copy(copy)
         && pools.len() >= request.nodes.only.len()
     {
         return;
     }
-    let idle: Vec<_> = tables.allocations().idle_script_pools(run.job, request, step).collect();
+    let idle: Vec<_> = tables.idle_script_pools(run.job, request, step).collect();
     tables.allocations.extend_copy(copy, idle);
 }
 
@@ -197,22 +194,20 @@ pub(crate) fn place_step(
     id: JobId,
     out: &mut Vec<ClusterAction>,
 ) -> (PlacementResult, Vec<Request>) {
-    let allocations = tables.allocations();
-    let nodes = tables.nodes();
-    let Some((run, request, step)) = tables.jobs().step_request_of(id) else {
+    let Some((run, request, step)) = tables.step_request_of(id) else {
         return (PlacementResult::NoFit, Vec::new());
     };
-    let Some(job) = tables.jobs().decoded_job(id) else { return (PlacementResult::NoFit, Vec::new()) };
+    let Some(job) = tables.decoded_job(id) else { return (PlacementResult::NoFit, Vec::new()) };
     let demand = StepDemand::as_requested(job.spec(), request, step);
     let is_left = |node: &NodeId| is_node_left_for_step(tables, id, run, *node);
-    let left: BTreeSet<NodeId> = allocations.step_nodes(request).filter(is_left).collect();
+    let left: BTreeSet<NodeId> = tables.step_nodes(request).filter(is_left).collect();
     let usable_pool = |node: NodeId| {
-        if !left.contains(&node) || !nodes.is_node_usable_for(id, node) {
+        if !left.contains(&node) || !tables.is_node_usable_for(id, node) {
             return None;
         }
-        Some((node, allocations.core_pool_for_job(id, node)?))
+        Some((node, tables.core_pool_for_job(id, node)?))
     };
-    let pools = || allocations.step_nodes(request).filter_map(usable_pool);
+    let pools = || tables.step_nodes(request).filter_map(usable_pool);
     let mut chosen = demand.choose_nodes(pools());
     let mut shifted = None;
     if chosen.is_none() {
@@ -226,13 +221,14 @@ pub(crate) fn place_step(
         let events = take_step_cores(tables, now, id, &demand, |at| chosen.get(at).copied());
         return (PlacementResult::Placed, vec![Request::StepJob { job: id, events }]);
     }
-    let is_name_left = |name: &String| matches!(nodes.node_by_name(name), Some(node) if left.contains(&node));
+    let is_name_left =
+        |name: &String| matches!(tables.node_by_name(name), Some(node) if left.contains(&node));
     let has_all_nodes = request.nodes.only.iter().all(is_name_left);
     let had_lost_node = matches!(tables.durable.allocations.get(&run.job), Some(held) if held.has_lost_node);
     // Admission has checked the fit, unless the script had lost a node.
     let is_checked = has_all_nodes && !had_lost_node;
     let may_fit = || {
-        let idle = allocations.idle_script_pools(run.job, request, step);
+        let idle = tables.idle_script_pools(run.job, request, step);
         let idle: Vec<_> = idle.filter(|(node, _)| left.contains(node)).collect();
         // After a restart a node's size is unknown until it has registered.
         idle.len() < left.len() || demand.fits(&idle)
@@ -243,19 +239,17 @@ pub(crate) fn place_step(
     let mut lost = None;
     if !has_all_nodes {
         // A forgotten node has no number, so 0 stands for it.
-        lost =
-            Some(allocations.step_nodes(request).find(|node| !left.contains(node)).unwrap_or(NodeId::NONE));
+        lost = Some(tables.step_nodes(request).find(|node| !left.contains(node)).unwrap_or(NodeId::NONE));
     }
     (PlacementResult::Placed, fail_waiting_step(tables, id, lost, out))
 }
 
 /// Whether a node that a step names is up, is still its script's, and has not refused the step.
 fn is_node_left_for_step(tables: &Tables, step: JobId, run: RunId, node: NodeId) -> bool {
-    let allocations = tables.allocations();
     matches!(tables.durable.nodes.get(&node), Some(record) if record.is_up)
-        && allocations.script_holds_node(run.job, node)
-        && allocations.task_has_node(run.job, run.task, node)
-        && !tables.nodes().has_node_refused(node, step)
+        && tables.script_holds_node(run.job, node)
+        && tables.task_has_node(run.job, run.task, node)
+        && !tables.has_node_refused(node, step)
 }
 
 /// Fails a waiting step that can never start: because its script has lost node `lost`, or, without one, because the
@@ -268,7 +262,7 @@ fn fail_waiting_step(
 ) -> Vec<Request> {
     let mut requests = Vec::new();
     if let Some(lost) = lost
-        && let Some(script) = tables.jobs().allocation_of(id)
+        && let Some(script) = tables.allocation_of(id)
         && step_failure::interrupt_script(tables, id, lost, out)
     {
         // The signal has to reach the script before its srun fails.
@@ -289,19 +283,19 @@ pub(crate) fn recover_step_cores(
     nodes: &[u32],
 ) -> Vec<JobEvent> {
     create_step_pools(tables, id);
-    let Some((_, request, step)) = tables.jobs().step_request_of(id) else { return Vec::new() };
-    let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
+    let Some((_, request, step)) = tables.step_request_of(id) else { return Vec::new() };
+    let Some(job) = tables.decoded_job(id) else { return Vec::new() };
     let demand = StepDemand::with_runs(job.spec(), request, step, task_layout::runs_on_nodes(nodes));
     let Some(own) = distinct_nodes(nodes).iter().position(|other| *other == node.0) else {
         return Vec::new();
     };
-    let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return Vec::new() };
+    let Some(pool) = tables.core_pool_for_job(id, node) else { return Vec::new() };
     let Some(cores) = demand.cores_taken_from(own, pool) else { return Vec::new() };
     take_step_cores(tables, now, id, &demand, |at| if at == own { Some((node, cores)) } else { None })
 }
 
 pub(crate) fn register_step(tables: &mut Tables, id: JobId) {
-    if let Some((script, ..)) = tables.jobs().step_request_of(id) {
+    if let Some((script, ..)) = tables.step_request_of(id) {
         tables.steps.unfinished.insert((script, id));
         reserve_step_number(tables, id);
     }
@@ -309,9 +303,9 @@ pub(crate) fn register_step(tables: &mut Tables, id: JobId) {
 
 /// Keeps a step's number from being used again while its script runs.
 pub(super) fn reserve_step_number(tables: &mut Tables, id: JobId) {
-    let Some((script, _, step)) = tables.jobs().step_request_of(id) else { return };
+    let Some((script, _, step)) = tables.step_request_of(id) else { return };
     let next = step.number.saturating_add(1);
-    if matches!(tables.durable.jobs.get(&script.job), Some(entry) if entry.end.is_none()) {
+    if matches!(tables.jobs.get(script.job), Some(entry) if entry.end.is_none()) {
         let count = tables.steps.counts.entry(script).or_default();
         *count = next.max(*count);
     }
@@ -320,12 +314,10 @@ pub(super) fn reserve_step_number(tables: &mut Tables, id: JobId) {
 /// As in Slurm, each run of a script or task numbers its steps from 0. The steps of an interactive job outlast its
 /// placeholder.
 pub(super) fn restart_step_numbers(tables: &mut Tables, id: JobId, subtask: dc_model::SubtaskId) {
-    if tables.steps.counts.is_empty()
-        || !matches!(tables.jobs().decoded_kind(id), Some(kind) if kind.is_batch())
-    {
+    if tables.steps.counts.is_empty() || !matches!(tables.decoded_kind(id), Some(kind) if kind.is_batch()) {
         return;
     }
-    let run = RunId::new(id, tables.jobs().decoded_array(id).and_then(|array| array.index(subtask)));
+    let run = RunId::new(id, tables.decoded_array(id).and_then(|array| array.index(subtask)));
     if tables.steps.steps_of_run(run).next().is_none() {
         tables.steps.counts.remove(&run);
     }
@@ -334,17 +326,17 @@ pub(super) fn restart_step_numbers(tables: &mut Tables, id: JobId, subtask: dc_m
 /// Cleans up after an ended job: a step, or a script whose steps end with it.
 pub(crate) fn clean_up_steps(tables: &mut Tables, id: JobId) -> Vec<Request> {
     let mut requests = Vec::new();
-    if let Some((script, ..)) = tables.jobs().step_request_of(id) {
+    if let Some((script, ..)) = tables.step_request_of(id) {
         tables.steps.unfinished.remove(&(script, id));
         tables.allocations.remove_copy(PoolCopy::OverlappingStep(id));
         if tables.steps.steps_of_run(script).next().is_none() {
             tables.allocations.remove_copy(PoolCopy::Steps(script));
-            requests.extend(step_failure::allow_lost_task_rerun(tables.jobs(), script.job));
+            requests.extend(step_failure::allow_lost_task_rerun(tables, script.job));
         }
-    } else if let Some(view) = tables.jobs().get(id)
+    } else if let Some(view) = tables.job(id)
         && let Some(script) = view.resource_request().allocation
     {
-        requests.extend(step_failure::allow_lost_task_rerun(tables.jobs(), script));
+        requests.extend(step_failure::allow_lost_task_rerun(tables, script));
     }
     let counted: Vec<RunId> =
         tables.steps.counts.range(RunId::all_of(id)).map(|(script, _)| *script).collect();
@@ -365,7 +357,7 @@ pub(super) fn stop_steps_of_task(tables: &mut Tables, id: JobId, record: &Record
     if tables.steps.counts.is_empty() && !tables.allocations.has_any(id) {
         return Vec::new();
     }
-    let Some(array) = tables.jobs().decoded_array(id) else { return Vec::new() };
+    let Some(array) = tables.decoded_array(id) else { return Vec::new() };
     let run = RunId::new(id, array.index(*subtask));
     // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
     let has_time = matches!(record, Record::GivenUp { .. }) && tables.allocations.has_any(id);
@@ -382,7 +374,7 @@ fn end_steps(tables: &mut Tables, run: RunId, reason: StopReason) -> Vec<Request
     for job in tables.steps.steps_of_run(run) {
         requests.push(Request::StopJob { job, reason, why: why() });
     }
-    for job in tables.allocations().jobs_of_task(run.job, index) {
+    for job in tables.jobs_of_task(run.job, index) {
         requests.push(Request::StopJob { job, reason: STOPPED_BY_SIGKILL, why: why() });
     }
     requests

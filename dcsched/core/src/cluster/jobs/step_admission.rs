@@ -2,7 +2,7 @@
 
 use super::step::NODE_CONFIG_UNAVAILABLE;
 use super::step_demand::StepDemand;
-use crate::cluster::{Admission, JobSubmission, NodeId, RunId};
+use crate::cluster::{JobSubmission, NodeId, RunId, Tables};
 use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::{ResourceRequest, StepRequest};
 use dc_model::{CpuBind, CpuSet};
@@ -32,30 +32,28 @@ fn valid_step(spec: &JobSpec, request: &ResourceRequest) -> Option<(RunId, StepR
     Some((RunId::new(request.allocation?, step.task), step.clone()))
 }
 
-impl Admission<'_> {
+impl Tables {
     /// Whether the submission of a step of srun or dcrun has to wait. After a restart only the script's node can tell
     /// whether the run that submits it still exists.
     #[must_use]
-    pub fn must_step_wait(self, request: &ResourceRequest) -> bool {
-        let allocations = self.tables.allocations();
+    pub fn must_step_wait(&self, request: &ResourceRequest) -> bool {
         let Some(script) = request.allocation else { return false };
         if let Some(step) = &request.step
-            && (!self.tables.journal.has_disk_space() || allocations.is_script_unreported(script, step.task))
+            && (!self.journal.has_disk_space() || self.is_script_unreported(script, step.task))
         {
             return true;
         }
-        allocations.is_script_unreported(script, request.array_task)
+        self.is_script_unreported(script, request.array_task)
     }
 
     /// Refuses a job submitted by an array task that is not running, because nothing would end that job.
-    pub(crate) fn check_parent_task(self, request: &ResourceRequest) -> Result<(), String> {
-        let jobs = self.tables.jobs();
+    pub(crate) fn check_parent_task(&self, request: &ResourceRequest) -> Result<(), String> {
         let Some(array) = request.allocation else { return Ok(()) };
         match request.array_task {
-            Some(index) if jobs.placement_of(array, Some(index)).is_none() => {
+            Some(index) if self.placement_of(array, Some(index)).is_none() => {
                 Err(format!("task {array}_{index} does not run: submit the job from a running task"))
             }
-            None if jobs.has_task_allocations(array) => {
+            None if self.has_task_allocations(array) => {
                 Err("only a running task of an array can submit a job into it".to_owned())
             }
             _ => Ok(()),
@@ -64,24 +62,22 @@ impl Admission<'_> {
 
     /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even
     /// if all were free.
-    pub(crate) fn admit_step(self, job: &mut JobSubmission) -> Result<(), String> {
-        let jobs = self.tables.jobs();
-        let allocations = self.tables.allocations();
+    pub(crate) fn admit_step(&self, job: &mut JobSubmission) -> Result<(), String> {
         let spec = job.decoded.spec();
         let request = &mut *job.resource_request;
         let Some((run, mut step)) = valid_step(spec, request) else {
             return Err("it is not a valid step of a script".to_owned());
         };
-        let script = match jobs.get(run.job) {
+        let script = match self.job(run.job) {
             Some(script) if script.uid() == job.uid && script.phase() == JobPhase::Running => script,
             _ => return Err(SCRIPT_IS_OVER.to_owned()),
         };
-        let placement = match jobs.placement_of(run.job, run.task) {
-            Some(placement) if !jobs.is_being_requeued(run.job) => placement,
+        let placement = match self.placement_of(run.job, run.task) {
+            Some(placement) if !self.is_being_requeued(run.job) => placement,
             _ => return Err(SCRIPT_IS_OVER.to_owned()),
         };
-        step.number = self.tables.steps.next_number(run);
-        if allocations.uses_allocations(run.job) {
+        step.number = self.steps.next_number(run);
+        if self.uses_allocations(run.job) {
             step.cpus = CpuSet::default();
             step.devices = Vec::new();
         } else {
@@ -89,17 +85,16 @@ impl Admission<'_> {
             step.devices = placement.devices.clone();
         }
         request.no_kill &= script.resource_request().no_kill;
-        let own_nodes = allocations.nodes_of_script(run.job, run.task, NodeId(placement.node));
-        let own_names: BTreeSet<&str> =
-            own_nodes.iter().map(|own| self.tables.nodes().node_name(own.node)).collect();
+        let own_nodes = self.nodes_of_script(run.job, run.task, NodeId(placement.node));
+        let own_names: BTreeSet<&str> = own_nodes.iter().map(|own| self.node_name(own.node)).collect();
         let is_own = |name: &String| own_names.contains(name.as_str());
-        let has_lost_node = matches!(allocations.of_run(run), Some(held) if held.has_lost_node());
+        let has_lost_node = matches!(self.allocation_for_run(run), Some(held) if held.has_lost_node());
         // The script's variables still name a lost node. `place_step` decides if the step can do without it.
         let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
         if !names_lost_node {
             request.nodes.only.retain(is_own);
         }
-        let idle: Vec<_> = allocations.idle_script_pools(run.job, request, &step).collect();
+        let idle: Vec<_> = self.idle_script_pools(run.job, request, &step).collect();
         if let CpuBind::Fixed(masks) = spec.bind() {
             for (_, pool) in &idle {
                 let cpus = pool.cpus_of(&pool.pick_free_cores(pool.free_count()));

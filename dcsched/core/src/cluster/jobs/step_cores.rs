@@ -2,7 +2,7 @@
 
 use super::step_demand::StepDemand;
 use crate::cluster::scheduling::placement;
-use crate::cluster::{Allocations, JobId, Jobs, NodeId, RunId, Tables};
+use crate::cluster::{JobId, NodeId, RunId, Tables};
 use dc_job::job::JobEvent;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{ResourceRequest, StepRequest};
@@ -10,28 +10,27 @@ use dc_model::{GresDevice, Tick};
 use std::collections::BTreeSet;
 
 /// Whether a script counts hardware threads as CPUs.
-fn counts_threads(jobs: Jobs<'_>, script: JobId) -> bool {
-    matches!(jobs.shape_of(script), Some(shape) if shape.counts_threads)
+fn counts_threads(tables: &Tables, script: JobId) -> bool {
+    matches!(tables.shape_of(script), Some(shape) if shape.counts_threads)
 }
 
-impl<'a> Allocations<'a> {
+impl Tables {
     /// The nodes that a step may use, in its order.
-    pub(super) fn step_nodes(self, request: &'a ResourceRequest) -> impl Iterator<Item = NodeId> + 'a {
-        let nodes = self.tables.nodes();
-        let named = request.nodes.only.iter().filter_map(move |name| nodes.node_by_name(name));
+    pub(super) fn step_nodes(&self, request: &ResourceRequest) -> impl Iterator<Item = NodeId> {
+        let named = request.nodes.only.iter().filter_map(move |name| self.node_by_name(name));
         let mut visited = BTreeSet::new();
         named.filter(move |node| visited.insert(*node))
     }
 
     /// Returns copies of the script's core pools on the nodes that a step requests, with all cores free.
     pub(super) fn idle_script_pools(
-        self,
+        &self,
         script: JobId,
-        request: &'a ResourceRequest,
-        step: &'a StepRequest,
-    ) -> impl Iterator<Item = (NodeId, NodeCorePool)> + 'a {
-        let allocation = self.of_run(RunId::new(script, step.task));
-        let is_by_thread = counts_threads(self.tables.jobs(), script);
+        request: &ResourceRequest,
+        step: &StepRequest,
+    ) -> impl Iterator<Item = (NodeId, NodeCorePool)> {
+        let allocation = self.allocation_for_run(RunId::new(script, step.task));
+        let is_by_thread = counts_threads(self, script);
         self.step_nodes(request).filter_map(move |node| {
             let mut cpus = &step.cpus;
             let mut devices = &step.devices[..];
@@ -40,7 +39,7 @@ impl<'a> Allocations<'a> {
                 cpus = held.cpus;
                 devices = held.devices;
             }
-            let whole = &self.tables.nodes.live(node)?.cores;
+            let whole = &self.nodes.live(node)?.cores;
             if whole.core_count() == 0 {
                 return None;
             }
@@ -55,26 +54,25 @@ impl<'a> Allocations<'a> {
 
     /// The CPUs of a step on one of its nodes, in whole cores as Slurm counts them.
     #[must_use]
-    pub fn step_cpus_on(self, id: JobId, node: NodeId) -> u32 {
-        let jobs = self.tables.jobs();
-        let Some((run, request, _)) = jobs.step_request_of(id) else { return 0 };
+    pub fn step_cpus_on(&self, id: JobId, node: NodeId) -> u32 {
+        let Some((run, request, _)) = self.step_request_of(id) else { return 0 };
         let takes_all_cores = matches!(&request.step_layout, Some(layout) if layout.takes_all_cores);
         let units = if takes_all_cores {
             let Some(pool) = self.core_pool_for_job(id, node) else { return 0 };
             pool.carved_core_count()
         } else {
-            jobs.cores_on(id, node)
+            self.cores_on(id, node)
         };
-        let cpus_per_core = self.tables.nodes().cpus_per_core(node);
-        if counts_threads(jobs, run.job) {
+        let cpus_per_core = self.cpus_per_core(node);
+        if counts_threads(self, run.job) {
             units.next_multiple_of(cpus_per_core)
         } else {
             units * cpus_per_core
         }
     }
 
-    pub(crate) fn devices_of_step(self, id: JobId, node: NodeId) -> Vec<GresDevice> {
-        let Some(live) = self.tables.jobs.live(id) else { return Vec::new() };
+    pub(crate) fn devices_of_step(&self, id: JobId, node: NodeId) -> Vec<GresDevice> {
+        let Some(live) = self.jobs.live(id) else { return Vec::new() };
         let Some(pool) = self.core_pool_for_job(id, node) else { return Vec::new() };
         let mut devices = Vec::new();
         for (_, share) in live.node_shares.iter() {
@@ -95,7 +93,7 @@ pub(super) fn take_step_cores(
     demand: &StepDemand,
     chosen: impl Fn(usize) -> Option<(NodeId, u32)>,
 ) -> Vec<JobEvent> {
-    let Some((.., step)) = tables.jobs().step_request_of(id) else { return Vec::new() };
+    let Some((.., step)) = tables.step_request_of(id) else { return Vec::new() };
     let turn = if step.overlaps { step.number } else { 0 };
     let shares_devices = step.resources.is_some();
     let mut events = Vec::new();

@@ -6,9 +6,7 @@ use crate::cluster::allocations::AllocationView;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::stop_notes;
 use crate::cluster::request::Request;
-use crate::cluster::{
-    Allocations, Cluster, ClusterAction, JobId, JobKind, JobView, Jobs, NodeId, RunId, Tables,
-};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, JobView, NodeId, RunId, Tables};
 use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::job::FailurePolicy;
@@ -111,12 +109,12 @@ impl DeferredScriptEnds {
             return Vec::new();
         }
         let awaited = AwaitedSteps::AtRiskOrInGrace;
-        let steps = tables.allocations().steps_before_end(id, subtask, node, awaited);
+        let steps = tables.steps_before_end(id, subtask, node, awaited);
         if steps.is_empty() {
             return Vec::new();
         }
         let is_current =
-            matches!(tables.jobs().decoded_job(id), Some(job) if job.accepts_reports_of(subtask, attempt));
+            matches!(tables.decoded_job(id), Some(job) if job.accepts_reports_of(subtask, attempt));
         if !is_current {
             return Vec::new();
         }
@@ -152,7 +150,7 @@ impl DeferredScriptEnds {
         else {
             return false;
         };
-        if !self.is_script_unheard(tables, step) || !tables.jobs().is_being_stopped(step) {
+        if !self.is_script_unheard(tables, step) || !tables.is_being_stopped(step) {
             return false;
         }
         self.killed_tasks
@@ -162,10 +160,9 @@ impl DeferredScriptEnds {
 
     /// Whether a restarted scheduler is yet to learn if the script of a step runs or has ended.
     fn is_script_unheard(&self, tables: &Tables, step: JobId) -> bool {
-        let jobs = tables.jobs();
-        let Some((run, ..)) = jobs.step_request_of(step) else { return false };
-        let Some((subtask, attempt)) = jobs.current_script_run(run.job, run.task) else { return false };
-        let Some(script) = jobs.decoded_job(run.job) else { return false };
+        let Some((run, ..)) = tables.step_request_of(step) else { return false };
+        let Some((subtask, attempt)) = tables.current_script_run(run.job, run.task) else { return false };
+        let Some(script) = tables.decoded_job(run.job) else { return false };
         script.is_unreported(subtask, attempt) && !self.ends.contains_key(&(run.job, subtask))
     }
 
@@ -192,8 +189,8 @@ impl DeferredScriptEnds {
         task: (SubtaskId, Attempt),
         out: &mut Vec<ClusterAction>,
     ) {
-        let Some((run, ..)) = tables.jobs().step_request_of(step) else { return };
-        let Some((subtask, _)) = tables.jobs().current_script_run(run.job, run.task) else { return };
+        let Some((run, ..)) = tables.step_request_of(step) else { return };
+        let Some((subtask, _)) = tables.current_script_run(run.job, run.task) else { return };
         let Some(live_node) = tables.nodes.live(node) else { return };
         let was_away = matches!(live_node.outstanding_ends.get(&step), Some(ends) if ends.contains(&task));
         if was_away && self.ends.contains_key(&(run.job, subtask)) {
@@ -216,7 +213,7 @@ impl DeferredScriptEnds {
     fn next_due_end(&mut self, tables: &Tables) -> Option<((JobId, SubtaskId), ReportedEnd)> {
         while let Some((id, subtask)) = self.ends_to_check.pop_first() {
             let Some(end) = self.ends.get(&(id, subtask)) else { continue };
-            let steps = tables.allocations().steps_before_end(id, subtask, end.reported.node, end.awaited);
+            let steps = tables.steps_before_end(id, subtask, end.reported.node, end.awaited);
             if steps.is_empty() {
                 return Some(((id, subtask), end.reported.clone()));
             }
@@ -229,7 +226,7 @@ impl DeferredScriptEnds {
 
     /// Whether a job has reported ends that the journal lacks, so that its starters must keep their reports.
     pub(crate) fn has_unrecorded_ends(&self, tables: &Tables, id: JobId) -> bool {
-        if matches!(tables.jobs().decoded_job(id), Some(job) if job.has_unrecorded_ends()) {
+        if matches!(tables.decoded_job(id), Some(job) if job.has_unrecorded_ends()) {
             return true;
         }
         let mut killed = self.killed_tasks.range((id, SubtaskId(0))..=(id, SubtaskId(u32::MAX)));
@@ -250,16 +247,16 @@ impl DeferredScriptEnds {
     }
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job is a step whose script is stopped and requeued if the step loses tasks.
-    pub(super) fn does_step_loss_requeue_script(self, step: JobId) -> bool {
+    pub(super) fn does_step_loss_requeue_script(&self, step: JobId) -> bool {
         let Some((run, ..)) = self.step_request_of(step) else { return false };
-        matches!(self.durable.jobs.get(&run.job), Some(script) if !script.resource_request.no_kill)
+        matches!(self.jobs.get(run.job), Some(script) if !script.resource_request.no_kill)
     }
 
     /// The attempt of a script or task that runs, or may run, and is not being ended.
-    fn current_script_run(self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
-        let view = self.get(script)?;
+    fn current_script_run(&self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
+        let view = self.job(script)?;
         if view.phase() != JobPhase::Running {
             return None;
         }
@@ -273,28 +270,25 @@ impl Jobs<'_> {
     }
 
     /// Whether this run of a script has lost a step.
-    pub(crate) fn has_lost_step(self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-        matches!(self.get(script), Some(view) if view.node_of_lost_step(subtask, attempt).is_some())
+    pub(crate) fn has_lost_step(&self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        matches!(self.job(script), Some(view) if view.node_of_lost_step(subtask, attempt).is_some())
     }
-}
 
-impl Allocations<'_> {
     /// Whether a lost run of an array's task has steps of srun or dcrun that are not over. No task is launched until
     /// they are, so a step never meets a later run than its own.
-    pub(super) fn has_steps_of_lost_run(self, id: JobId) -> bool {
-        let jobs = self.tables.jobs();
-        let steps = &self.tables.steps;
-        let Some(array) = jobs.decoded_array(id) else { return false };
-        let Some(entry) = jobs.require_entry(id) else { return false };
+    pub(super) fn has_steps_of_lost_run(&self, id: JobId) -> bool {
+        let steps = &self.steps;
+        let Some(array) = self.decoded_array(id) else { return false };
+        let entry = &self.jobs[id];
         let lost = entry.incidents().interruptions.awaiting_rerun();
         if lost.is_empty() {
             return false;
         }
-        for inner in self.of_job(id).flat_map(AllocationView::jobs) {
-            if let Some(index) = jobs.array_task_of(*inner)
+        for inner in self.allocation_for_job(id).flat_map(AllocationView::jobs) {
+            if let Some(index) = self.array_task_of(*inner)
                 && let Some(subtask) = array.subtask(index)
                 && lost.contains(&subtask)
-                && jobs.is_unfinished(*inner)
+                && self.is_unfinished(*inner)
             {
                 return true;
             }
@@ -306,22 +300,21 @@ impl Allocations<'_> {
 
     /// The running steps that must be over before the end of a script or task on `node` counts.
     fn steps_before_end(
-        self,
+        &self,
         script: JobId,
         subtask: SubtaskId,
         node: NodeId,
         which: AwaitedSteps,
     ) -> Vec<JobId> {
-        let jobs = self.tables.jobs();
-        let Some(view) = jobs.get(script) else { return Vec::new() };
+        let Some(view) = self.job(script) else { return Vec::new() };
         let Some(job) = view.job() else { return Vec::new() };
         let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
         let minds_losses = !view.resource_request().no_kill;
         let gives_grace = which == AwaitedSteps::AtRiskOrInGrace && task.is_some();
         let mut awaited = Vec::new();
-        for id in self.tables.steps.steps_of_run(RunId::new(script, task)) {
-            let Some(step) = jobs.decoded_job(id) else { continue };
-            let overlaps = matches!(jobs.step_request_of(id), Some((.., request)) if request.overlaps);
+        for id in self.steps.steps_of_run(RunId::new(script, task)) {
+            let Some(step) = self.decoded_job(id) else { continue };
+            let overlaps = matches!(self.step_request_of(id), Some((.., request)) if request.overlaps);
             let may_be_lost = overlaps || step.durable().nodes.iter().any(|other| *other != node.0);
             if !step.is_idle() && (minds_losses && may_be_lost || gives_grace) {
                 awaited.push(id);
@@ -339,20 +332,19 @@ pub(crate) fn maybe_restart_script(
     outcome: Outcome,
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
-    let jobs = tables.jobs();
-    let Some((RunId { job: id, task }, ..)) = jobs.step_request_of(step) else { return Vec::new() };
-    let Some((subtask, attempt)) = jobs.current_script_run(id, task) else { return Vec::new() };
-    let Some(script) = jobs.require(id) else { return Vec::new() };
-    let is_ending = jobs.is_being_stopped(step)
+    let Some((RunId { job: id, task }, ..)) = tables.step_request_of(step) else { return Vec::new() };
+    let Some((subtask, attempt)) = tables.current_script_run(id, task) else { return Vec::new() };
+    let script = tables.view_of(id);
+    let is_ending = tables.is_being_stopped(step)
         || script.is_cancelled(subtask)
-        || jobs.has_lost_step(id, subtask, attempt)
-        || jobs.attempt_knows_of_stop(id, subtask, attempt);
+        || tables.has_lost_step(id, subtask, attempt)
+        || tables.attempt_knows_of_stop(id, subtask, attempt);
     if is_ending || !restarts_after_task_end(&script, subtask, outcome) {
         return Vec::new();
     }
     let uuid = script.uuid();
     tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
-    if let Some((node, order)) = tables.jobs().task_order(id, subtask) {
+    if let Some((node, order)) = tables.task_order(id, subtask) {
         out.push(ClusterAction::UpdateTask { node, job: uuid, order });
     }
     tables.jobs.request_script_check(id);
@@ -367,40 +359,38 @@ pub(crate) fn interrupt_script(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) -> bool {
-    let Some(request) = tables.durable.jobs.get(&step).map(|entry| &entry.resource_request) else {
+    let Some(request) = tables.jobs.get(step).map(|entry| &entry.resource_request) else {
         return false;
     };
     let (Some(id), task) = (request.allocation, request.parent_task()) else { return false };
-    if tables.jobs().is_being_stopped(id) && tables.jobs().does_step_loss_requeue_script(step) {
+    if tables.is_being_stopped(id) && tables.does_step_loss_requeue_script(step) {
         // The script may have ended before the signal of its stop, but without this step's work.
-        let subtask = tables.jobs().script_of(step, task).and_then(|(_, subtask)| subtask);
+        let subtask = tables.script_of(step, task).and_then(|(_, subtask)| subtask);
         stop_notes::record_stop_known(tables, id, subtask, out);
     }
-    let Some((subtask, attempt)) = tables.jobs().current_script_run(id, task) else {
+    let Some((subtask, attempt)) = tables.current_script_run(id, task) else {
         invalidate_late_end(tables, id, task, node, out);
         return false;
     };
-    if tables.jobs().has_lost_step(id, subtask, attempt) {
+    if tables.has_lost_step(id, subtask, attempt) {
         return true;
     }
-    let Some(script) = tables.jobs().require(id) else { return false };
+    let script = tables.view_of(id);
     if script.resource_request().no_kill {
         return false;
     }
-    let is_lost =
-        !tables.nodes().is_node_in_service(node) || !tables.allocations().script_holds_node(id, node);
+    let is_lost = !tables.is_node_in_service(node) || !tables.script_holds_node(id, node);
     let reruns = match script.interruption(subtask) {
         Some(interruption) => interruption.reruns,
         None => 0,
     };
-    if !is_lost && (reruns >= SCRIPT_RERUNS_MAX || tables.nodes().has_node_refused(node, step)) {
+    if !is_lost && (reruns >= SCRIPT_RERUNS_MAX || tables.has_node_refused(node, step)) {
         return false;
     }
     tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
-    let why = format!("its step {step} has lost node {}", tables.nodes().node_name(node));
-    if let Some(live) = tables.jobs.require_live_mut(id) {
-        live.faults_mut().failure_reason = why;
-    }
+    let why = format!("its step {step} has lost node {}", tables.node_name(node));
+    let live = &mut tables.jobs[id].live;
+    live.faults_mut().failure_reason = why;
     tables.jobs.request_script_check(id);
     true
 }
@@ -414,7 +404,7 @@ fn invalidate_late_end(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(script) = tables.jobs().get(id) else { return };
+    let Some(script) = tables.job(id) else { return };
     if script.phase() != JobPhase::Running || script.resource_request().no_kill {
         return;
     }
@@ -422,16 +412,16 @@ fn invalidate_late_end(
         && let Some(subtask) = script_subtask(job, task)
         && let Some(interruption) = script.interruption(subtask)
         && let Some(attempt) = interruption.attempt
-        && !tables.jobs().has_lost_step(id, subtask, attempt)
+        && !tables.has_lost_step(id, subtask, attempt)
     {
         tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
     }
 }
 
 /// Lets an array rerun a lost task, after the last step of a script or task has ended.
-pub(super) fn allow_lost_task_rerun(jobs: Jobs<'_>, id: JobId) -> Option<Request> {
-    let entry = jobs.durable.jobs.get(&id)?;
-    if entry.incidents().interruptions.is_empty() || jobs.decoded_kind(id) != Some(JobKind::Array) {
+pub(super) fn allow_lost_task_rerun(tables: &Tables, id: JobId) -> Option<Request> {
+    let entry = tables.jobs.get(id)?;
+    if entry.incidents().interruptions.is_empty() || tables.decoded_kind(id) != Some(JobKind::Array) {
         return None;
     }
     Some(Request::RefreshJob(id))
@@ -440,8 +430,8 @@ pub(super) fn allow_lost_task_rerun(jobs: Jobs<'_>, id: JobId) -> Option<Request
 /// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
 /// may be adopted only later.
 pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> {
-    let Some(job) = tables.jobs().decoded_job(id) else { return Vec::new() };
-    let Some(entry) = tables.jobs().require_entry(id) else { return Vec::new() };
+    let Some(job) = tables.decoded_job(id) else { return Vec::new() };
+    let entry = &tables.jobs[id];
     let mut requests = Vec::new();
     for (&subtask, &(attempt, _)) in &entry.incidents().lost_steps {
         let Some(running) = job.running(subtask) else { continue };

@@ -2,24 +2,24 @@
 
 use crate::cluster::preemption::claims::Victims;
 use crate::cluster::priority::multifactor::PriorityKey;
-use crate::cluster::{ClusterAction, JobId, Queues, Tables, Target, moves};
+use crate::cluster::{ClusterAction, JobId, Tables, Target, moves};
 use dc_model::cluster::MoveNote;
 
-impl Queues<'_> {
+impl Tables {
     /// The extra turns of the moved jobs that wait for cores.
-    pub(crate) fn turns_ahead_of_queue(self) -> impl Iterator<Item = PriorityKey> {
-        let waiting = self.tables.jobs.moved().ahead().iter().filter(move |id| self.is_ahead_of_queue(**id));
+    pub(crate) fn turns_ahead_of_queue(&self) -> impl Iterator<Item = PriorityKey> {
+        let waiting = self.jobs.moved().ahead().iter().filter(move |id| self.is_ahead_of_queue(**id));
         waiting.filter_map(move |id| Some(self.priority_key(*id)?.ahead_of_queue()))
     }
 
-    pub(super) fn is_ahead_of_queue(self, id: JobId) -> bool {
-        let Some(subqueue) = self.tables.queue_index.subqueue_of(id) else { return false };
+    pub(super) fn is_ahead_of_queue(&self, id: JobId) -> bool {
+        let Some(subqueue) = self.queue_index.subqueue_of(id) else { return false };
         subqueue.pending.contains(&id) && self.cores_due_after_move(id) > 0
     }
 
     /// The most cores that a job may take ahead of the queue: a job of many subtasks gets back only what it has left.
-    pub(crate) fn cores_due_after_move(self, id: JobId) -> u64 {
-        let Some(ahead) = self.tables.jobs().move_history(id).ahead else { return 0 };
+    pub(crate) fn cores_due_after_move(&self, id: JobId) -> u64 {
+        let Some(ahead) = self.move_history(id).ahead else { return 0 };
         let missing = match ahead.cores {
             Some(before) => before.saturating_sub(self.counted_cores(id)),
             None => u64::MAX,
@@ -27,19 +27,19 @@ impl Queues<'_> {
         if missing == 0 {
             return 0;
         }
-        missing.max(self.tables.rules().min_cores_to_start(id))
+        missing.max(self.min_cores_to_start(id))
     }
 }
 
 /// Ends the precedence of the jobs that have stopped and wait no more. The queue index must be up to date.
 pub(crate) fn record_arrivals(tables: &mut Tables, victims: &Victims, out: &mut Vec<ClusterAction>) {
     for id in tables.jobs.moved().ahead().clone() {
-        let is_on_its_way = tables.queues().is_ahead_of_queue(id)
-            || tables.jobs().is_being_requeued(id)
+        let is_on_its_way = tables.is_ahead_of_queue(id)
+            || tables.is_being_requeued(id)
             || tables.jobs.is_unreconciled(id)
             || victims.range(Target::all_of(id)).next().is_some();
         if !is_on_its_way {
-            if tables.durable.jobs.contains_key(&id) {
+            if tables.jobs.contains(id) {
                 moves::record_move_note(tables, id, MoveNote::Arrived, out);
             }
             tables.jobs.mark_arrived(id);

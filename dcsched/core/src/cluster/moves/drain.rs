@@ -10,7 +10,7 @@ use crate::cluster::request::Request;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{Effects, JobId, JobKind, JobView, NodeId, Nodes, Tables, Target};
+use crate::cluster::{Effects, JobId, JobKind, JobView, NodeId, Tables, Target};
 use dc_job::job::Job;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, NodeRequest};
@@ -108,7 +108,7 @@ impl MovingDrains {
     /// How many jobs or subtasks on a node would stay there if the others moved.
     pub(crate) fn work_that_cannot_move(&self, tables: &Tables, node: NodeId) -> usize {
         let mut count = 0;
-        for id in tables.nodes().jobs_on([node].iter()) {
+        for id in tables.jobs_on([node].iter()) {
             for (key, nodes) in victims::possible_victims_of_job(tables, id) {
                 if nodes.contains(&node) && self.reason_not_to_stop(tables, key).is_some() {
                     count += 1;
@@ -125,8 +125,8 @@ impl MovingDrains {
         victims: &Victims,
     ) -> Vec<Request> {
         let mut requests = Vec::new();
-        self.nodes.retain(|node| effects.nodes().are_jobs_leaving(*node));
-        let jobs = effects.nodes().jobs_on(self.nodes.iter());
+        self.nodes.retain(|node| effects.are_jobs_leaving(*node));
+        let jobs = effects.jobs_on(self.nodes.iter());
         if jobs.is_empty() {
             return requests;
         }
@@ -137,7 +137,7 @@ impl MovingDrains {
         self.next_check = now.saturating_add(CHECK_INTERVAL_NS);
         for id in jobs {
             // After a restart, some of a job's attempts may not be known yet.
-            if effects.jobs().is_being_stopped(id) || effects.jobs.is_unreconciled(id) {
+            if effects.is_being_stopped(id) || effects.jobs.is_unreconciled(id) {
                 continue;
             }
             for DrainedWork { key, nodes, stays } in self.drained_work(effects, id) {
@@ -145,7 +145,7 @@ impl MovingDrains {
                     continue;
                 }
                 let cause = VictimCause::Move(MoveCause::Drain);
-                let grace_end = now.saturating_add(effects.queues().move_grace_ns(id));
+                let grace_end = now.saturating_add(effects.move_grace_ns(id));
                 requests.push(Request::AddVictim { key, nodes, cause, grace_end });
             }
         }
@@ -159,7 +159,7 @@ impl MovingDrains {
         key: Target,
         victim: &PreemptionVictim,
     ) -> bool {
-        if !victim.nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
+        if !victim.nodes.iter().any(|node| tables.are_jobs_leaving(*node)) {
             return false;
         }
         if !victim.is_ready() {
@@ -175,7 +175,7 @@ impl MovingDrains {
         let mut all = Vec::new();
         let mut known_fit = None;
         for (key, nodes) in victims::possible_victims_of_job(tables, id) {
-            if !nodes.iter().any(|node| tables.nodes().are_jobs_leaving(*node)) {
+            if !nodes.iter().any(|node| tables.are_jobs_leaving(*node)) {
                 continue;
             }
             let mut stays = self.reason_not_to_stop(tables, key);
@@ -191,27 +191,26 @@ impl MovingDrains {
     }
 
     fn reason_not_to_stop(&self, tables: &Tables, key: Target) -> Option<StayReason> {
-        let jobs = tables.jobs();
         let id = key.job;
-        let view = jobs.require(id)?;
+        let view = tables.view_of(id);
         if view.kind() == JobKind::Interactive {
             return Some(StayReason::Interactive);
         }
-        if jobs.is_rerun_forbidden(id) {
+        if tables.is_rerun_forbidden(id) {
             return Some(StayReason::NoRequeue);
         }
-        if jobs.is_held_back(id) {
+        if tables.is_held_back(id) {
             return Some(StayReason::Held);
         }
         let is_task_suspended =
-            matches!(key.subtask, Some(subtask) if jobs.task_suspended_since(id, subtask).is_some());
-        if jobs.is_suspended(id) || is_task_suspended {
+            matches!(key.subtask, Some(subtask) if tables.task_suspended_since(id, subtask).is_some());
+        if tables.is_suspended(id) || is_task_suspended {
             return Some(StayReason::Suspended);
         }
         let evidence = saving::save_evidence(tables, key);
         if evidence == SaveEvidence::None {
-            let steps = tables.allocations().running_steps(key);
-            if steps.iter().any(|step| !jobs.continues_from_checkpoints(*step)) {
+            let steps = tables.running_steps(key);
+            if steps.iter().any(|step| !tables.continues_from_checkpoints(*step)) {
                 return Some(StayReason::StepsBeginAnew);
             }
             return Some(StayReason::CannotSave);
@@ -229,7 +228,7 @@ impl MovingDrains {
     #[must_use]
     pub(crate) fn drain_outcomes(&self, tables: &Tables, nodes: &[NodeId]) -> Vec<String> {
         let mut lines = Vec::new();
-        for id in tables.nodes().jobs_on(nodes.iter()) {
+        for id in tables.jobs_on(nodes.iter()) {
             lines.extend(self.drain_outcome_lines(tables, id));
         }
         lines
@@ -243,11 +242,10 @@ impl MovingDrains {
         for DrainedWork { key, stays, .. } in self.drained_work(tables, id) {
             *counts.entry((key.subtask.is_some(), stays)).or_insert(0_usize) += 1;
         }
-        let jobs = tables.jobs();
-        if !counts.is_empty() && jobs.get(id).is_some() && jobs.is_being_stopped(id) {
+        if !counts.is_empty() && tables.job(id).is_some() && tables.is_being_stopped(id) {
             return vec![format!("job {id} is being stopped")];
         }
-        let part = if jobs.decoded_kind(id) == Some(JobKind::Array) { "task" } else { "subtask" };
+        let part = if tables.decoded_kind(id) == Some(JobKind::Array) { "task" } else { "subtask" };
         let mut lines = Vec::new();
         for ((is_part, stays), count) in counts {
             let is_plural = is_part && count > 1;
@@ -268,7 +266,7 @@ impl MovingDrains {
     }
 
     pub(crate) fn explain_moves_off_node(&self, tables: &Tables, node: NodeId) -> String {
-        if !tables.nodes().are_jobs_leaving(node) {
+        if !tables.are_jobs_leaving(node) {
             return String::new();
         }
         let mut text = "jobs that can save move to other nodes\n".to_owned();
@@ -280,21 +278,21 @@ impl MovingDrains {
     }
 }
 
-impl<'a> Nodes<'a> {
-    pub(super) fn are_jobs_leaving(self, node: NodeId) -> bool {
-        match self.tables.durable.nodes.get(&node) {
+impl Tables {
+    pub(super) fn are_jobs_leaving(&self, node: NodeId) -> bool {
+        match self.durable.nodes.get(&node) {
             Some(node_record) if node_record.moves_jobs => true,
             _ => self.is_emptied_for_reboot(node),
         }
     }
 
     /// The jobs and allocations with cores on these nodes, without the jobs inside them.
-    pub(crate) fn jobs_on(self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
+    pub(crate) fn jobs_on<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
         let mut jobs = BTreeSet::new();
         for node in nodes {
-            let Some(live) = self.tables.nodes.live(*node) else { continue };
+            let Some(live) = self.nodes.live(*node) else { continue };
             for &id in &live.jobs {
-                if self.tables.jobs().allocation_of(id).unwrap_or(id) == id {
+                if self.allocation_of(id).unwrap_or(id) == id {
                     jobs.insert(id);
                 }
             }
@@ -305,21 +303,20 @@ impl<'a> Nodes<'a> {
 
 /// Whether a job could start on the nodes that are in service or will return to it, if they were idle.
 pub(crate) fn fits_on_other_nodes(tables: &Tables, id: JobId) -> bool {
-    let Some(request) = tables.jobs().node_request_of(id) else { return false };
-    let Some(job) = tables.jobs().decoded_job(id) else { return false };
-    let nodes = tables.nodes();
+    let Some(request) = tables.node_request_of(id) else { return false };
+    let Some(job) = tables.decoded_job(id) else { return false };
     let is_open = |&node: &NodeId| {
-        (nodes.is_node_usable(node) || nodes.will_node_return(node))
-            && request.allows_node(nodes.node_name(node))
-            && !nodes.has_node_refused(node, id)
-            && !tables.rules().is_forbidden_by_policy(id, node)
-            && nodes.does_node_outlast_job(node, id)
+        (tables.is_node_usable(node) || tables.will_node_return(node))
+            && request.allows_node(tables.node_name(node))
+            && !tables.has_node_refused(node, id)
+            && !tables.is_forbidden_by_policy(id, node)
+            && tables.does_node_outlast_job(node, id)
     };
     let open = tables.durable.nodes.keys().copied().filter(is_open);
-    match tables.placement().whole_shape_request(id) {
+    match tables.whole_shape_request(id) {
         Some(shape) => {
-            let demand = ShapeDemand::new(shape, tables.queues().shape_rules_of(id));
-            tables.placement().fits_on_idle(&demand, open)
+            let demand = ShapeDemand::new(shape, tables.shape_rules_of(id));
+            tables.fits_on_idle(&demand, open)
         }
         None if job.spec().cpu_map().is_some() => does_cpu_map_fit_on_idle(tables, job, request, open),
         None => do_ranks_fit_on_idle(tables, job, request, open),
@@ -365,7 +362,7 @@ fn do_ranks_fit_on_idle(
     let ranks_on_a_node = if spec.is_gang() && !spec.may_span_nodes() { spec.ranks_min() } else { 1 };
     let mut sizes = Vec::new();
     for node in nodes {
-        let Some(size) = tables.nodes().node_size(node) else { continue };
+        let Some(size) = tables.node_size(node) else { continue };
         let by_devices = spec.options.resources.times_fitting_in(&size.devices);
         let cores = size.cores.min(by_devices.saturating_mul(need.cores.max(1)));
         let has_room = (spec.options.oversubscribe || cores >= need.cores.saturating_mul(ranks_on_a_node))

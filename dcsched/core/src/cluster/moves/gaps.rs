@@ -11,7 +11,7 @@ use crate::cluster::query::status::display_duration;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Jobs, Tables, Target, moves};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Tables, Target, moves};
 use dc_model::cluster::control::{TaskChange, TaskGap};
 use dc_model::cluster::{Change, ClusterRecord, MoveCause, MoveNote};
 use dc_model::{SubtaskId, Tick};
@@ -20,15 +20,15 @@ use std::collections::BTreeSet;
 /// The most gaps that one turn of a job tries. Each costs a placement.
 const GAPS_TRIED_MAX: usize = 8;
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job or task runs in a gap, and is requeued at its end instead of reaching its time limit.
     #[must_use]
-    pub fn continues_after_gap(self, key: Target) -> bool {
+    pub fn continues_after_gap(&self, key: Target) -> bool {
         self.saves_in_gap(key) == Some(true) && !self.is_rerun_forbidden(key.job)
     }
 
     /// Whether a job or task has shown that it saves; `None` unless it runs in a gap.
-    fn saves_in_gap(self, Target { job: id, subtask }: Target) -> Option<bool> {
+    fn saves_in_gap(&self, Target { job: id, subtask }: Target) -> Option<bool> {
         if let Some(subtask) = subtask
             && let Some(run) = self.durable.tasks.run(id, subtask)
         {
@@ -42,12 +42,11 @@ impl Jobs<'_> {
 /// The times until others need nodes that are long enough for a job and shorter than its limit, the longest first.
 fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> Vec<u64> {
     let id = eligibility.priority_key.id;
-    let jobs = tables.jobs();
-    let Some(entry) = tables.durable.jobs.get(&id) else { return Vec::new() };
+    let Some(entry) = tables.jobs.get(id) else { return Vec::new() };
     let Some(time_min_ns) = entry.resource_request.time_min_ns else { return Vec::new() };
     // Each task of an array takes a gap of its own.
-    let waits = jobs.has_task_allocations(id)
-        || !jobs.is_job_running(id) && jobs.decoded_kind(id) != Some(JobKind::Array);
+    let waits = tables.has_task_allocations(id)
+        || !tables.is_job_running(id) && tables.decoded_kind(id) != Some(JobKind::Array);
     if !waits {
         return Vec::new();
     }
@@ -69,7 +68,7 @@ fn gap_lengths_ns(tables: &Tables, now: Tick, eligibility: &JobEligibility) -> V
 /// Journals that a job or task in a gap saves, once that shows in it or in one of its steps. A restarted scheduler may
 /// have to know before any node has told it.
 pub(crate) fn maybe_record_can_save(tables: &mut Tables, job_or_step: JobId, out: &mut Vec<ClusterAction>) {
-    let id = tables.jobs().allocation_of(job_or_step).unwrap_or(job_or_step);
+    let id = tables.allocation_of(job_or_step).unwrap_or(job_or_step);
     let mut keys = vec![Target::whole(id)];
     keys.extend(tables.durable.tasks.runs_of(id).map(|(subtask, _)| Target::subtask(id, subtask)));
     for key in keys {
@@ -78,7 +77,7 @@ pub(crate) fn maybe_record_can_save(tables: &mut Tables, job_or_step: JobId, out
 }
 
 fn record_if_saving(tables: &mut Tables, key: Target, out: &mut Vec<ClusterAction>) {
-    if tables.jobs().saves_in_gap(key) != Some(false) {
+    if tables.saves_in_gap(key) != Some(false) {
         return;
     }
     // One subtask is enough: the others would lose no more than at a time limit.
@@ -111,7 +110,7 @@ pub(crate) fn on_task_launched_in_gap(
 ) {
     let left_s = end.saturating_sub(tables.queue_index.now()) / SECOND_NS;
     let length_s = u32::try_from(left_s).unwrap_or(u32::MAX).max(1);
-    let whole_s = tables.jobs().whole_task_limit_s(id, subtask);
+    let whole_s = tables.whole_task_limit_s(id, subtask);
     if whole_s == 0 || length_s < whole_s {
         tasks::change_tasks(
             tables,
@@ -129,12 +128,12 @@ fn gap_end_and_length(tables: &Tables, Target { job: id, subtask }: Target) -> O
         let gap = tables.durable.tasks.run(id, subtask)?.gap?;
         return Some((gap.end, u64::from(gap.length_s) * SECOND_NS));
     }
-    let view = tables.jobs().get(id)?;
-    if view.first_launch().is_none() || tables.jobs().move_history(id).gap.is_none() {
+    let view = tables.job(id)?;
+    if view.first_launch().is_none() || tables.move_history(id).gap.is_none() {
         return None;
     }
     let length_ns = view.time_limit_ns()?;
-    let end = tables.queues().time_limit_start(id).saturating_add(length_ns);
+    let end = tables.time_limit_start(id).saturating_add(length_ns);
     Some((end, length_ns))
 }
 
@@ -173,8 +172,8 @@ pub(crate) fn check_gap_end(
 ) -> Vec<Request> {
     let id = key.job;
     let mut requests = Vec::new();
-    let is_in_gap = match tables.jobs().get(id) {
-        Some(view) => view.ended_at().is_none() && tables.jobs().saves_in_gap(key).is_some(),
+    let is_in_gap = match tables.job(id) {
+        Some(view) => view.ended_at().is_none() && tables.saves_in_gap(key).is_some(),
         None => false,
     };
     if !is_in_gap {
@@ -184,22 +183,22 @@ pub(crate) fn check_gap_end(
     record_if_saving(tables, key, out);
     // The gap's end moves by the time of a suspension, as a time limit does.
     let is_task_suspended =
-        matches!(key.subtask, Some(subtask) if tables.jobs().task_suspended_since(id, subtask).is_some());
-    if is_task_suspended || tables.jobs().is_suspended(id) {
+        matches!(key.subtask, Some(subtask) if tables.task_suspended_since(id, subtask).is_some());
+    if is_task_suspended || tables.is_suspended(id) {
         return requests;
     }
     let Some((end, length_ns)) = gap_end_and_length(tables, key) else { return requests };
-    let save_at = end.saturating_sub(tables.queues().move_grace_ns(id).min(length_ns / 2));
+    let save_at = end.saturating_sub(tables.move_grace_ns(id).min(length_ns / 2));
     if now < save_at {
         tables.pass.schedule_pass_at(save_at);
-    } else if tables.jobs().continues_after_gap(key)
-        && !tables.jobs().is_being_stopped(id)
+    } else if tables.continues_after_gap(key)
+        && !tables.is_being_stopped(id)
         && !tables.jobs.is_unreconciled(id)
-        && tables.queues().counted_cores(id) > 0
+        && tables.counted_cores(id) > 0
     {
-        let nodes = match key.subtask.and_then(|subtask| tables.allocations().of_subtask(id, subtask)) {
+        let nodes = match key.subtask.and_then(|subtask| tables.allocation_for_subtask(id, subtask)) {
             Some(allocation) => allocation.holdings().map(|held| held.node).collect(),
-            None => tables.allocations().nodes_in_use(id).into_iter().map(|(node, _)| node).collect(),
+            None => tables.nodes_in_use(id).into_iter().map(|(node, _)| node).collect(),
         };
         let cause = VictimCause::Move(MoveCause::GapEnd);
         requests.push(Request::AddVictim { key, nodes, cause, grace_end: end });
@@ -208,18 +207,17 @@ pub(crate) fn check_gap_end(
 }
 
 pub(super) fn gap_text(tables: &Tables, id: JobId) -> Option<String> {
-    let jobs = tables.jobs();
     let tasks_in_gaps = tables.durable.tasks.runs_of(id).filter(|(_, run)| run.gap.is_some()).count();
     if tasks_in_gaps > 0 {
         return Some(format!("tasks that run in gaps (--time-min): {tasks_in_gaps}"));
     }
     let (end, _) = gap_end_and_length(tables, Target::whole(id))?;
-    if jobs.is_being_stopped(id) {
+    if tables.is_being_stopped(id) {
         return None;
     }
-    let at_end = if jobs.continues_after_gap(Target::whole(id)) {
+    let at_end = if tables.continues_after_gap(Target::whole(id)) {
         "it saves before, and continues later"
-    } else if jobs.is_rerun_forbidden(id) {
+    } else if tables.is_rerun_forbidden(id) {
         "that is its time limit (--no-requeue)"
     } else {
         "that is its time limit, since it is not known to save"
@@ -242,11 +240,11 @@ impl Cluster {
             let duration = DurationEstimate { limit_ns: Some(length_ns), ..eligibility.duration };
 
             let reserved = self.tables.pass.backfill_reservations().len();
-            let is_array = self.tables.jobs().has_task_allocations(id);
+            let is_array = self.tables.has_task_allocations(id);
             self.tables.pass.begin_gap_trial(JobEligibility { duration, ..eligibility }, now + length_ns);
             let result = self.schedule_job(now, id, scan_budget, out);
             self.tables.pass.end_gap_trial();
-            if result == PlacementResult::Placed && (is_array || self.tables.jobs().is_job_running(id)) {
+            if result == PlacementResult::Placed && (is_array || self.tables.is_job_running(id)) {
                 if !is_array {
                     moves::record_move_note(&mut self.tables, id, MoveNote::GapTaken { length_ns }, out);
                     self.tables.set_time_limit_deadline(now, id);

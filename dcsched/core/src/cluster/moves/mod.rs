@@ -9,7 +9,7 @@ pub(super) mod saving;
 
 use crate::cluster::moves::drain::MovingDrains;
 use crate::cluster::preemption::claims::PreemptionVictim;
-use crate::cluster::{ClusterAction, JobId, Jobs, Queues, Tables, Target};
+use crate::cluster::{ClusterAction, JobId, Tables, Target};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote};
 use history::MoveHistory;
@@ -17,7 +17,7 @@ use history::MoveHistory;
 impl MovingDrains {
     pub(crate) fn recover_moves(&mut self, tables: &Tables) {
         for &node in tables.durable.nodes.keys() {
-            if tables.nodes().are_jobs_leaving(node) {
+            if tables.are_jobs_leaving(node) {
                 self.add(node);
             }
         }
@@ -25,7 +25,7 @@ impl MovingDrains {
 
     /// Whether a job may have been asked to save for a move.
     pub(crate) fn may_be_moving(&self, tables: &Tables, id: JobId) -> bool {
-        !self.is_empty() || *tables.jobs().move_history(id) != MoveHistory::NONE
+        !self.is_empty() || *tables.move_history(id) != MoveHistory::NONE
     }
 
     /// Whether a victim that has been asked to save is still to be stopped.
@@ -38,13 +38,13 @@ impl MovingDrains {
     ) -> bool {
         match cause {
             MoveCause::Drain => self.confirm_move_off_node(tables, key, victim),
-            MoveCause::GapEnd => tables.jobs().continues_after_gap(key),
+            MoveCause::GapEnd => tables.continues_after_gap(key),
         }
     }
 
     /// Describes a job's past and coming moves, in several lines.
     pub(crate) fn explain_moves(&self, tables: &Tables, id: JobId) -> String {
-        let history = tables.jobs().move_history(id);
+        let history = tables.move_history(id);
         let mut lines = self.drain_outcome_lines(tables, id);
         lines.extend(gaps::gap_text(tables, id));
         match history.count {
@@ -52,42 +52,40 @@ impl MovingDrains {
             1 => lines.push("it has moved once".to_owned()),
             count => lines.push(format!("it has moved {count} times")),
         }
-        if history.ahead.is_some() && tables.queues().is_ahead_of_queue(id) {
+        if history.ahead.is_some() && tables.is_ahead_of_queue(id) {
             lines.push("it is ahead of the queue: it has left a drained node".to_owned());
         }
         lines.into_iter().map(|line| line + "\n").collect()
     }
 }
 
-impl<'a> Jobs<'a> {
-    fn move_history(self, id: JobId) -> &'a MoveHistory {
-        match self.durable.jobs.get(&id) {
+impl Tables {
+    fn move_history(&self, id: JobId) -> &MoveHistory {
+        match self.jobs.get(id) {
             Some(entry) => &entry.incidents().moves,
             None => &MoveHistory::NONE,
         }
     }
-}
 
-impl Queues<'_> {
     /// The cores that count against a job's limits.
-    fn counted_cores(self, id: JobId) -> u64 {
-        self.tables.queue_index.held_load(id).amounts.cores
+    fn counted_cores(&self, id: JobId) -> u64 {
+        self.queue_index.held_load(id).amounts.cores
     }
 }
 
 pub(crate) fn recover_moved_jobs(tables: &mut Tables) {
-    for (id, entry) in tables.durable.jobs.iter() {
-        if entry.end.is_none() {
-            tables.jobs.index_moves(id, &entry.incidents().moves);
+    for id in Vec::from_iter(tables.jobs.ids()) {
+        if tables.jobs[id].end.is_none() {
+            tables.jobs.index_moves(id);
         }
     }
 }
 
 fn record_move_note(tables: &mut Tables, job: JobId, note: MoveNote, out: &mut Vec<ClusterAction>) {
     tables.commit_record(ClusterRecord::MoveNoted { job, note }, out);
-    let Some(entry) = tables.jobs().require_entry(job) else { return };
+    let entry = &tables.jobs[job];
     let history = entry.incidents().moves.clone();
-    tables.jobs.index_moves(job, &history);
+    tables.jobs.index_moves(job);
 }
 
 pub(crate) fn record_move(
@@ -97,6 +95,6 @@ pub(crate) fn record_move(
     cause: MoveCause,
     out: &mut Vec<ClusterAction>,
 ) {
-    let cores = tables.queues().counted_cores(id);
+    let cores = tables.counted_cores(id);
     record_move_note(tables, id, MoveNote::Stopped { subtask, cause, at: now, cores }, out);
 }

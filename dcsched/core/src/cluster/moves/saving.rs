@@ -15,26 +15,25 @@ pub(crate) enum SaveEvidence {
 /// What is known of a job or a subtask. A script or task saves if it does so itself, or if all its running steps do and
 /// would continue.
 pub(super) fn save_evidence(tables: &Tables, key: Target) -> SaveEvidence {
-    let jobs = tables.jobs();
     let of_attempts = attempts_save_evidence(tables, key).into_iter();
     // The ranks of an MPI job save together, and the first of a node may answer for all.
-    let own = if jobs.is_decoded_gang(key.job) { of_attempts.max() } else { of_attempts.min() };
+    let own = if tables.is_decoded_gang(key.job) { of_attempts.max() } else { of_attempts.min() };
     let own = own.unwrap_or(SaveEvidence::None);
 
     let of_step = |step: JobId| {
-        if jobs.continues_from_checkpoints(step) {
+        if tables.continues_from_checkpoints(step) {
             save_evidence(tables, Target::whole(step))
         } else {
             SaveEvidence::None
         }
     };
-    let of_steps = tables.allocations().running_steps(key).into_iter().map(of_step).min();
+    let of_steps = tables.running_steps(key).into_iter().map(of_step).min();
     own.max(of_steps.unwrap_or(SaveEvidence::None))
 }
 
 /// What is known of each running attempt of a job or a subtask, without its steps.
 pub(super) fn attempts_save_evidence(tables: &Tables, key: Target) -> Vec<SaveEvidence> {
-    let Some(job) = tables.jobs().decoded_job(key.job) else { return Vec::new() };
+    let Some(job) = tables.decoded_job(key.job) else { return Vec::new() };
     let has_restart_files = job.spec().options.failure.has_restart_files;
     let evidence = |subtask| {
         let progress = unsaved_work::checkpoint_progress(tables, Target::subtask(key.job, subtask));

@@ -1,6 +1,6 @@
 //! Where each known node is: its position in the order of names, and its switch.
 
-use crate::cluster::{NodeId, Nodes};
+use crate::cluster::{NodeId, Tables};
 use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -148,11 +148,11 @@ impl NodeMap {
     }
 }
 
-impl<'a> Nodes<'a> {
-    pub(super) fn node_map(self) -> &'a Arc<NodeMap> {
-        let index = &self.tables.queue_index;
+impl Tables {
+    pub(super) fn node_map(&self) -> &Arc<NodeMap> {
+        let index = &self.queue_index;
         index.node_map(|| {
-            let nodes = self.tables.durable.nodes.iter().map(|(node, record)| (&*record.name, *node));
+            let nodes = self.durable.nodes.iter().map(|(node, record)| (&*record.name, *node));
             Arc::new(NodeMap::new(nodes.collect(), &index.policy().switches))
         })
     }

@@ -34,17 +34,17 @@ impl SchedulingPolicy {
 
 impl NearnessRule {
     pub fn contiguous(tables: &Tables) -> Self {
-        Self { map: Arc::clone(tables.nodes().node_map()), is_contiguous: true, switch_limit: None }
+        Self { map: Arc::clone(tables.node_map()), is_contiguous: true, switch_limit: None }
     }
 
     /// The rule that holds for a waiting job now, if any.
     pub fn of_job(tables: &Tables, id: JobId) -> Option<Self> {
-        let request = tables.durable.jobs.get(&id)?.resource_request.nearness;
+        let request = tables.jobs.get(id)?.resource_request.nearness;
         let index = &tables.queue_index;
         let mut switch_limit = None;
         if request.switches_max > 0 && !index.policy().switches.is_empty() {
             let wait_ns = u64::from(index.policy().switch_wait_s(request)) * SECOND_NS;
-            let until = tables.queues().eligible_since(id).saturating_add(wait_ns);
+            let until = tables.eligible_since(id).saturating_add(wait_ns);
             if index.now() < until {
                 switch_limit = Some(SwitchLimit { count: request.switches_max as usize, until });
             }
@@ -52,7 +52,7 @@ impl NearnessRule {
         if !request.is_contiguous && switch_limit.is_none() {
             return None;
         }
-        let map = Arc::clone(tables.nodes().node_map());
+        let map = Arc::clone(tables.node_map());
         Some(Self { map, is_contiguous: request.is_contiguous, switch_limit })
     }
 

@@ -66,7 +66,7 @@ impl Site {
     }
 
     fn submit_spec(&mut self, spec: JobSpec, request: ResourceRequest) -> JobId {
-        let key = [self.0.cluster.jobs().last_job_id().0 as u8 + 1; 16];
+        let key = [self.0.cluster.tables().last_job_id().0 as u8 + 1; 16];
         let job = JobSubmission {
             uuid: JobUuid(key),
             key,
@@ -77,7 +77,7 @@ impl Site {
         };
         self.0.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.0.sync();
-        self.0.cluster.jobs().job_by_uuid(JobUuid(key)).unwrap_or(JobId::NONE)
+        self.0.cluster.tables().job_by_uuid(JobUuid(key)).unwrap_or(JobId::NONE)
     }
 
     fn submit(&mut self, request: ResourceRequest) -> JobId {
@@ -94,13 +94,13 @@ impl Site {
     }
 
     fn list(&self, nodes: impl Iterator<Item = NodeId>) -> String {
-        let mut names: Vec<_> = nodes.map(|node| self.0.cluster.nodes().node_name(node)).collect();
+        let mut names: Vec<_> = nodes.map(|node| self.0.cluster.tables().node_name(node)).collect();
         names.sort_by_key(|name| hostlist::natural_sort_key(name));
         hostlist::compress(names)
     }
 
     fn nodes_of(&self, job: JobId) -> String {
-        self.list(self.0.cluster.allocations().nodes_in_use(job).into_iter().map(|(node, _)| node))
+        self.list(self.0.cluster.tables().nodes_in_use(job).into_iter().map(|(node, _)| node))
     }
 
     fn reservation_of(&self, job: JobId) -> (String, u64) {

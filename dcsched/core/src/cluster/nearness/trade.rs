@@ -5,7 +5,7 @@
 use super::node_map::NodeMap;
 use super::search::{NodeNeed, NodeRoom};
 use crate::cluster::scheduling::free_nodes::NodeTier;
-use crate::cluster::{NodeId, Placement};
+use crate::cluster::{NodeId, Tables};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A job's nodes are compared with this many other free ones, and with two more for each of its own.
@@ -88,11 +88,11 @@ impl NodeTrade<'_> {
     }
 }
 
-impl Placement<'_> {
+impl Tables {
     /// Nodes that a job should have instead of `chosen`, by name; `None` if there are no nearer ones. The job needs
     /// `amounts` in all. `room_of` tells what it could have of a node, and `select` which of some nodes it would take.
     pub(crate) fn nearer_nodes(
-        self,
+        &self,
         chosen: &[NodeId],
         amounts: [u64; 2],
         room_of: impl Fn(NodeId) -> Option<NodeRoom>,
@@ -101,7 +101,7 @@ impl Placement<'_> {
         if chosen.len() < 2 {
             return None;
         }
-        let map = self.tables.nodes().node_map();
+        let map = self.node_map();
         if !map.has_switches() && map.are_consecutive(chosen) {
             return None;
         }
@@ -135,8 +135,8 @@ impl Placement<'_> {
         Some(nodes)
     }
 
-    fn compared_node(self, map: &NodeMap, room: NodeRoom) -> Option<ComparedNode> {
-        let live = self.tables.nodes.live(room.node)?;
+    fn compared_node(&self, map: &NodeMap, room: NodeRoom) -> Option<ComparedNode> {
+        let live = self.nodes.live(room.node)?;
         let class = NodeClass {
             tier: live.tier,
             free_cores: live.cores.free_count(),
@@ -147,8 +147,8 @@ impl Placement<'_> {
     }
 
     /// A bounded number of free nodes of a tier that might replace `chosen`: all if they are few, else the neighbours.
-    fn free_nodes_around(self, map: &NodeMap, chosen: &[NodeId], tier: NodeTier) -> Vec<NodeId> {
-        let nodes = &self.tables.nodes;
+    fn free_nodes_around(&self, map: &NodeMap, chosen: &[NodeId], tier: NodeTier) -> Vec<NodeId> {
+        let nodes = &self.nodes;
         let own = || chosen.iter().filter_map(|node| nodes.live(*node));
         let slowest = own().map(|live| live.effective_speed_permille()).min().unwrap_or(0);
         let free_counts: BTreeSet<u32> = own().map(|live| live.cores.free_count()).collect();

@@ -101,7 +101,7 @@ pub(super) fn adopt_attempts(
     }
     // Attempts with the least choice of cores come first. Those whose cores a crash has given back to another job come
     // last, so that they displace no other attempt.
-    let pool = tables.allocations().core_pool_for_job(id, node);
+    let pool = tables.core_pool_for_job(id, node);
     held.sort_by_cached_key(|held| {
         let has_lost_cores = matches!(pool, Some(pool) if !pool.are_free(&pool.cores_with_cpus(&held.cpus)));
         (has_lost_cores, held.cpus.is_empty(), held.cpus.len())
@@ -121,7 +121,7 @@ pub(super) fn adopt_attempts(
         return requests;
     }
     requests.push(Request::RecordJobStart(id));
-    if (tables.jobs().job_with_gres(id).is_some() || tables.jobs().step_shares_devices(id))
+    if (tables.job_with_gres(id).is_some() || tables.step_shares_devices(id))
         && let Some(pool) = tables.core_pool_for_job_mut(id, node)
     {
         let devices = adopted.iter().flat_map(|(held, _)| held.devices.clone()).collect();
@@ -152,12 +152,12 @@ struct Adoption {
 
 fn plan_adoption(tables: &Tables, id: JobId, node: NodeId, all: &[HeldAttempt]) -> Adoption {
     let mut adoption = Adoption::default();
-    let Some(job) = tables.jobs().decoded_job(id) else { return adoption };
-    let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return adoption };
+    let Some(job) = tables.decoded_job(id) else { return adoption };
+    let Some(pool) = tables.core_pool_for_job(id, node) else { return adoption };
     let spec = job.spec();
     // A script with a shape is bound to all its cores on the node, and its job needs only one.
     let is_script = tables.allocations.has_own(id);
-    let has_share_per_rank = !spec.is_gang() && tables.jobs().job_with_gres(id).is_some();
+    let has_share_per_rank = !spec.is_gang() && tables.job_with_gres(id).is_some();
     let is_by_thread = matches!(spec.bind(), CpuBind::Thread | CpuBind::Fixed(_));
     let is_exact = !is_script && (is_by_thread || *spec.bind() == CpuBind::Core);
 

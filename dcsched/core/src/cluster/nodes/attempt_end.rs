@@ -25,15 +25,14 @@ pub(super) struct AttemptEnd {
 
 impl AttemptEnd {
     pub fn has_job_incidents(&self, tables: &Tables) -> bool {
-        let Some(entry) = tables.durable.jobs.get(&self.id) else { return false };
+        let Some(entry) = tables.jobs.get(self.id) else { return false };
         entry.incidents.is_some()
     }
 
     /// Whether the end counts as a stop although the node had not signalled the attempt.
     pub fn counts_as_stop(&self, tables: &Tables) -> bool {
         let Self { id, subtask, attempt, .. } = *self;
-        tables.jobs().attempt_knows_of_stop(id, subtask, attempt)
-            || tables.jobs().has_lost_step(id, subtask, attempt)
+        tables.attempt_knows_of_stop(id, subtask, attempt) || tables.has_lost_step(id, subtask, attempt)
     }
 
     /// Sets `outcome` and `stopped` to what the job is told, and records what the end says about the job and its node.
@@ -47,8 +46,8 @@ impl AttemptEnd {
     ) {
         let Self { id, node, subtask, attempt, outcome: reported, ran_ns, usage, .. } = *self;
         if self.stopped {
-            if ran_ns == 0 && tables.jobs().is_script(id) {
-                self.outcome = outcome_of_stop_before_start(tables.jobs(), id, (subtask, attempt));
+            if ran_ns == 0 && tables.is_script(id) {
+                self.outcome = outcome_of_stop_before_start(tables, id, (subtask, attempt));
             }
         } else {
             if is_heard {
@@ -56,7 +55,7 @@ impl AttemptEnd {
             }
             let began =
                 now.saturating_sub(usage.age_ns).saturating_sub(usage.paused_ns).saturating_sub(ran_ns);
-            self.outcome = tables.jobs().effective_outcome(id, subtask, began, reported);
+            self.outcome = tables.effective_outcome(id, subtask, began, reported);
             if is_heard && self.outcome == Outcome::OutOfMemory {
                 self.stopped = memory_retry::retry_with_more_memory(tables, id, (subtask, attempt), out);
             }
@@ -100,13 +99,12 @@ impl AttemptEnd {
         if !job.needs_node_memory(self.outcome) {
             return None;
         }
-        let request = &tables.jobs().require_entry(id)?.resource_request.nodes;
+        let request = &tables.jobs[id].resource_request.nodes;
         let memory = |node: NodeId| memory_of_node(tables, id, node, job.max_need().cores);
         let may_use = |&node: &NodeId| {
             node == self.node
                 || live.node_shares.cores_on(node) > 0
-                || tables.nodes().is_node_in_service(node)
-                    && tables.placement().is_node_eligible(id, request, node)
+                || tables.is_node_in_service(node) && tables.is_node_eligible(id, request, node)
         };
         let bytes = if job.spec().is_gang() {
             live.node_shares.iter().filter_map(|(_, node_share)| memory(node_share.node)).min()
@@ -115,7 +113,7 @@ impl AttemptEnd {
         };
         let mut allowed_bytes = u64::MAX;
         if let Some(subqueue) = tables.queue_index.subqueue_of(id)
-            && !tables.allocations().is_inside_allocation(id)
+            && !tables.is_inside_allocation(id)
         {
             allowed_bytes = subqueue.most_memory_bytes();
             let cores = job.max_need().cores;
@@ -126,9 +124,7 @@ impl AttemptEnd {
                     ranks = ranks.max(live.node_shares.cores_on(node_share.node).div_ceil(cores));
                 }
             }
-            if let Some(of_queue) =
-                tables.admission().memory_max_of_ranks(job.spec(), subqueue.queue, ranks, cores)
-            {
+            if let Some(of_queue) = tables.memory_max_of_ranks(job.spec(), subqueue.queue, ranks, cores) {
                 allowed_bytes = allowed_bytes.min(of_queue);
             }
         }
@@ -169,10 +165,10 @@ impl AttemptEnd {
 /// The memory in bytes that a job could get on a node; `None` if it could get fewer than `cores_min` cores there.
 fn memory_of_node(tables: &Tables, id: JobId, node: NodeId, cores_min: u32) -> Option<u64> {
     // After a restart of the scheduler, only the journal has the size of a node that has not registered.
-    if tables.nodes.is_unreported(node) && tables.jobs().allocation_of(id).is_none() {
-        let size = tables.nodes().node_size(node)?;
+    if tables.nodes.is_unreported(node) && tables.allocation_of(id).is_none() {
+        let size = tables.node_size(node)?;
         return if size.cores >= cores_min { Some(size.mem_bytes) } else { None };
     }
-    let pool = tables.allocations().core_pool_for_job(id, node)?;
+    let pool = tables.core_pool_for_job(id, node)?;
     if pool.core_count() >= cores_min { Some(pool.memory_bytes()) } else { None }
 }

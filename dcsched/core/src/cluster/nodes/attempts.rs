@@ -1,12 +1,12 @@
 //! What the scheduler knows of a job's attempts. A job that is undecoded, has ended or is forgotten has none.
 
-use crate::cluster::{JobId, Jobs, NodeId};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::{Attempt, SubtaskId};
 
-impl Jobs<'_> {
+impl Tables {
     /// Returns a job's attempts that should run on a node. For a script this includes attempts from before a scheduler
     /// restart.
-    pub(crate) fn expected_attempts_on(self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
+    pub(crate) fn expected_attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
         let Some(live) = self.jobs.live(id) else { return Vec::new() };
         let Some(job) = &live.job else { return Vec::new() };
         let is_there = |node_share: u32| live.node_shares.node_of(node_share) == Some(node);
@@ -19,20 +19,20 @@ impl Jobs<'_> {
         expected
     }
 
-    pub(crate) fn is_attempt_running(self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+    pub(crate) fn is_attempt_running(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
         let Some(job) = self.decoded_job(id) else { return false };
         let Some(running) = job.running(subtask) else { return false };
         running.attempt == attempt
     }
 
     /// Whether a job still accepts the reports of an attempt.
-    pub(crate) fn is_attempt_current(self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+    pub(crate) fn is_attempt_current(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
         let Some(job) = self.decoded_job(id) else { return false };
         job.accepts_reports_of(subtask, attempt)
     }
 
     /// Whether a job's attempts are the ranks of one MPI program.
-    pub(crate) fn is_decoded_gang(self, id: JobId) -> bool {
+    pub(crate) fn is_decoded_gang(&self, id: JobId) -> bool {
         let Some(job) = self.decoded_job(id) else { return false };
         job.spec().is_gang()
     }

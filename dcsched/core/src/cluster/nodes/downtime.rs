@@ -140,17 +140,17 @@ impl JobDowntimes {
     /// then.
     #[must_use]
     pub(crate) fn may_be_stalled(&self, tables: &Tables, now: Tick, id: JobId) -> bool {
-        if self.has_stall(id) || tables.jobs().is_suspended(id) {
+        if self.has_stall(id) || tables.is_suspended(id) {
             return true;
         }
         let Some(live) = tables.jobs.live(id) else { return false };
         !live.starter_nodes.is_empty()
-            && live.starter_nodes.iter().all(|node| tables.nodes().is_node_silent(now, *node))
+            && live.starter_nodes.iter().all(|node| tables.is_node_silent(now, *node))
     }
 
     /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
     pub(crate) fn suspect_stall(&mut self, tables: &Tables, id: JobId, since: Tick, load: ChargedLoad) {
-        let Some(view) = tables.jobs().get(id) else { return };
+        let Some(view) = tables.job(id) else { return };
         if view.first_launch().is_none() {
             return;
         }
@@ -164,11 +164,11 @@ impl JobDowntimes {
     /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
     pub(crate) fn on_node_reconnected(&mut self, tables: &Tables, now: Tick, node: NodeId, since: Tick) {
         let Some(live_node) = tables.nodes.live(node) else { return };
-        let is_away = |other: NodeId| other == node || tables.nodes().is_node_silent(now, other);
+        let is_away = |other: NodeId| other == node || tables.is_node_silent(now, other);
         for &id in &live_node.jobs {
-            let Some(live) = tables.jobs.require_live(id) else { continue };
+            let live = &tables.jobs[id].live;
             if live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)) {
-                self.suspect_stall(tables, id, since, tables.queues().charged_load(id));
+                self.suspect_stall(tables, id, since, tables.charged_load(id));
             }
         }
     }
@@ -183,7 +183,7 @@ impl JobDowntimes {
         ran_ns: u64,
         age_ns: Option<u64>,
     ) -> Tick {
-        let Some(entry) = tables.durable.jobs.get(&id) else { return now };
+        let Some(entry) = tables.jobs.get(id) else { return now };
         let started_at = entry.started_at.unwrap_or(now);
         // The age of an end that a node has saved depends on its time of day, which may have been changed.
         let earliest = entry.resource_request.scheduling.submitted.saturating_add(ran_ns).min(now);
@@ -211,8 +211,8 @@ impl JobDowntimes {
         node: NodeId,
         since: Tick,
     ) {
-        let Some(entry) = effects.jobs().require_entry(id) else { return };
-        let Some(live) = effects.jobs.require_live(id) else { return };
+        let entry = &effects.jobs[id];
+        let live = &effects.jobs[id].live;
         let Some(job) = &live.job else { return };
         let Some(started_at) = entry.started_at else { return };
         if entry.end.is_some() {
@@ -220,18 +220,17 @@ impl JobDowntimes {
         }
         let mut subtasks = subtasks_on_node(live, job, node);
         // The steps of an interactive job run on without its placeholder.
-        if !subtasks.is_empty() && effects.allocations().can_move_placeholder(id) {
+        if !subtasks.is_empty() && effects.can_move_placeholder(id) {
             subtasks.clear();
         }
-        let node_count = match effects.jobs().allocation_cpus(id) {
+        let node_count = match effects.allocation_cpus(id) {
             Some(holds) if holds.contains_key(&node) => holds.len() as u32,
             _ if subtasks.is_empty() => return,
             _ => live.node_shares.node_count(),
         };
-        let held =
-            effects.allocations().allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
+        let held = effects.allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
         let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
-        let load = effects.queues().charged_load(id);
+        let load = effects.charged_load(id);
         let share = ChargedLoad { cores: cores.min(load.cores), rates: load.rates.part(cores, load.cores) };
         let stalled_from =
             stalled_since(effects, id, node, since).or_else(|| steps_stalled_since(effects, id, node, since));
@@ -268,11 +267,11 @@ impl JobDowntimes {
         node: NodeId,
         since: Tick,
     ) {
-        let has_unknown = match effects.jobs().decoded_job(id) {
+        let has_unknown = match effects.decoded_job(id) {
             Some(job) => !job.unreported_attempts_on(node.0).is_empty(),
             None => false,
         };
-        if has_unknown || effects.jobs().cores_on(id, node) > 0 {
+        if has_unknown || effects.cores_on(id, node) > 0 {
             self.credit_downtime(effects, now, id, node, since);
         }
     }
@@ -287,10 +286,10 @@ impl JobDowntimes {
         let is_long =
             time.end.saturating_sub(time.start) >= STALL_NS_MIN || self.is_credited_until(id, time.start);
         // Only a gather's time limit ends its wait for a lost node.
-        if !is_long || effects.allocations().is_gather(id) {
+        if !is_long || effects.is_gather(id) {
             return;
         }
-        let Some(view) = effects.jobs().get(id) else { return };
+        let Some(view) = effects.job(id) else { return };
         let has_survivor = match view.job() {
             Some(job) => job.all_running().iter().any(|running| running.launch_seq <= stall.seq),
             None => false,
@@ -326,7 +325,7 @@ impl JobDowntimes {
     }
 
     fn update_stall(&mut self, effects: &mut Effects<'_>, now: Tick, id: JobId) {
-        let (view, job) = if let Some(view) = effects.jobs().get(id)
+        let (view, job) = if let Some(view) = effects.job(id)
             && let Some(job) = view.job()
             && view.first_launch().is_some()
             && view.ended_at().is_none()
@@ -351,7 +350,7 @@ impl JobDowntimes {
                     && (now.saturating_sub(since) < effects.config.lease_ns
                         || !effects.journal.has_disk_space()) => {}
             Some(_) if is_idle => self.end_stall(effects, now, id),
-            Some(_) if effects.nodes().is_awaiting_node_reports(now, id) => {}
+            Some(_) if effects.is_awaiting_node_reports(now, id) => {}
             Some(JobStall { until: None, .. }) => self.on_attempt_survived(id),
             Some(_) => self.end_stall(effects, now, id),
         }
@@ -365,7 +364,7 @@ impl JobDowntimes {
 /// without that node.
 fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
     let live = tables.jobs.live(id)?;
-    if tables.allocations().can_move_placeholder(id) {
+    if tables.can_move_placeholder(id) {
         return None;
     }
     let job = live.job.as_ref()?;
@@ -375,7 +374,7 @@ fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Optio
         return None;
     }
     // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
-    if job.spec().is_gang() && !tables.jobs().require_entry(id)?.resource_request.no_kill {
+    if job.spec().is_gang() && !tables.jobs[id].resource_request.no_kill {
         return Some(since);
     }
     if job.launched_count() == there { Some(since.max(live.last_end)) } else { None }
@@ -384,7 +383,7 @@ fn stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Optio
 /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
 fn steps_stalled_since(tables: &Tables, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
     let mut latest = None;
-    for step in tables.allocations().inner_jobs(id) {
+    for step in tables.inner_jobs(id) {
         let of_step = stalled_since(tables, step, node, since)?;
         latest = Some(of_step.max(latest.unwrap_or(since)));
     }

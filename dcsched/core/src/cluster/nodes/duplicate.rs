@@ -1,7 +1,8 @@
 //! Two dcds may use one node name, through cloned images or equal host names. The second is rejected as long as the
 //! first may run something, so that no work is launched twice.
 
-use crate::cluster::{ClusterAction, NodeId, NodeRegistration, Nodes, Tables};
+use crate::cluster::state::entries::JobEntry;
+use crate::cluster::{ClusterAction, NodeId, NodeRegistration, Tables};
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 
@@ -14,19 +15,19 @@ pub enum DuplicateNode {
     HasLease,
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether a registration comes from another dcd than the one that holds the node's name and a lease. That is so if
     /// its state directory is another, or an older copy of the same, or if it booted before the known dcd was last
     /// heard (both then run from copies of one disk).
     #[must_use]
-    pub fn duplicate_node(self, registration: &NodeRegistration, now: Tick) -> Option<DuplicateNode> {
-        let id = *self.tables.durable.node_by_name.get(&registration.name)?;
-        let home = self.require_record(id)?.state_dir_id?;
-        if self.tables.nodes.leases().expiry_of(id).is_none() {
+    pub fn duplicate_node(&self, registration: &NodeRegistration, now: Tick) -> Option<DuplicateNode> {
+        let id = *self.durable.node_by_name.get(&registration.name)?;
+        let home = self.durable.nodes[&id].state_dir_id?;
+        if self.nodes.leases().expiry_of(id).is_none() {
             let must_wait = registration.incarnation.state_dir_id != home && self.has_ending_gang(id);
             return must_wait.then_some(DuplicateNode::HasLease);
         }
-        let known = self.tables.nodes.require_live(id)?;
+        let known = &self.nodes[id];
         let new = &registration.incarnation;
         let old = &known.incarnation;
         let is_older = new.start_count < old.start_count;
@@ -45,9 +46,9 @@ impl Nodes<'_> {
 
     /// Whether the journal still has ranks of an MPI job on a lost node, because the job's other ranks have not ended
     /// or are yet to be reported. A restarted scheduler would launch them again if the node came back without their files.
-    fn has_ending_gang(self, node: NodeId) -> bool {
-        let awaits_reports = !self.tables.nodes.have_all_reported();
-        for (_, live) in self.tables.jobs.iter() {
+    fn has_ending_gang(&self, node: NodeId) -> bool {
+        let awaits_reports = !self.nodes.have_all_reported();
+        for (_, JobEntry { live, .. }) in self.jobs.iter() {
             let Some(job) = &live.job else { continue };
             if job.has_unrecorded_ends()
                 && job.durable().subtasks.iter().any(|subtask| subtask.node == node.0)

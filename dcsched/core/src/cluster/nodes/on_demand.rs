@@ -1,6 +1,6 @@
 //! The cluster's side of nodes on demand: what pending jobs need, and how long such nodes stay.
 
-use crate::cluster::{Admission, Cluster, JobId, JobSubmission, NodeId, Nodes, Placement, Tables};
+use crate::cluster::{Cluster, JobId, JobSubmission, NodeId, Tables};
 use crate::provider::{ProviderJobDemand, ProviderRules};
 use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::Tick;
@@ -40,43 +40,41 @@ impl OnDemandNodes {
     }
 }
 
-impl Nodes<'_> {
-    pub(crate) fn does_node_outlast_job(self, node: NodeId, id: JobId) -> bool {
-        let OnDemandNodes { expiries, updated_at, .. } = self.tables.nodes.on_demand();
+impl Tables {
+    pub(crate) fn does_node_outlast_job(&self, node: NodeId, id: JobId) -> bool {
+        let OnDemandNodes { expiries, updated_at, .. } = self.nodes.on_demand();
         let Some(expiry) = expiries.get(&node) else { return true };
-        self.tables.allocations().is_inside_allocation(id)
+        self.is_inside_allocation(id)
             || self.time_needed_ns(*updated_at, id) <= expiry.saturating_sub(*updated_at)
     }
 
-    fn time_needed_ns(self, now: Tick, id: JobId) -> u64 {
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return 0 };
+    fn time_needed_ns(&self, now: Tick, id: JobId) -> u64 {
+        let Some(entry) = self.jobs.get(id) else { return 0 };
         let ran_ns = now.saturating_sub(entry.started_at.unwrap_or(now));
         requested_time_ns(&entry.resource_request).saturating_sub(ran_ns)
     }
 
     /// Whether a node has cores in use, or results that a merge will fetch.
     #[must_use]
-    pub fn is_node_busy(self, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.live(node) else { return false };
-        let merges = |id: &JobId| match self.tables.jobs().decoded_job(*id) {
+    pub fn is_node_busy(&self, node: NodeId) -> bool {
+        let Some(live) = self.nodes.live(node) else { return false };
+        let merges = |id: &JobId| match self.decoded_job(*id) {
             Some(job) => job.spec().has_merge(),
             None => false,
         };
         live.cores.free_count() < live.cores.core_count() || live.starter_jobs.iter().any(merges)
     }
-}
 
-impl Admission<'_> {
     /// Refuses a job that no provider would ever be asked for, unless a permanent node could run a part of it.
     pub(crate) fn check_providers_can_serve(
-        self,
+        &self,
         job: &JobSubmission,
         spec: &JobSpec,
         queue: usize,
     ) -> Result<(), String> {
         let holds = job.resource_request.own_allocation.as_ref();
         let is_inside_allocation = holds.is_none() && job.resource_request.allocation.is_some();
-        if self.tables.rules().on_demand_node_sizes(queue).is_empty() || is_inside_allocation {
+        if self.on_demand_node_sizes(queue).is_empty() || is_inside_allocation {
             return Ok(());
         }
         let request = match holds {
@@ -95,23 +93,18 @@ impl Admission<'_> {
             demand.per_node = request.ranks_per_node;
             demand = demand_of_all_ranks(spec, MaxSubtaskNeed::from_needs(&spec.needs), demand);
         }
-        if self
-            .tables
-            .queues()
-            .nodes_in_queue(queue)
-            .any(|node| could_permanent_node_help(self.tables, node, &demand))
-        {
+        if self.nodes_in_queue(queue).any(|node| could_permanent_node_help(self, node, &demand)) {
             return Ok(());
         }
         for name in &request.only {
-            if !self.tables.durable.node_by_name.contains_key(name) {
+            if !self.durable.node_by_name.contains_key(name) {
                 return Err(format!(
                     "no node is called {name}, and a provider cannot be asked for a certain one"
                 ));
             }
         }
         let mut reasons = Vec::new();
-        for rules in &self.tables.nodes.on_demand().providers {
+        for rules in &self.nodes.on_demand().providers {
             match rules.nodes_for_demand(&demand) {
                 Ok(_) => return Ok(()),
                 Err(reason) => reasons.push(reason.to_string()),
@@ -120,15 +113,13 @@ impl Admission<'_> {
         reasons.dedup();
         Err(format!("no provider can serve it: {}; see [[provider]] in dc.toml", reasons.join(", or ")))
     }
-}
 
-impl Placement<'_> {
     /// Returns what the first pending jobs need of on-demand nodes.
     #[must_use]
-    pub fn node_demands(self, now: Tick) -> Vec<ProviderJobDemand> {
+    pub fn node_demands(&self, now: Tick) -> Vec<ProviderJobDemand> {
         let mut demands = Vec::new();
-        for id in self.tables.jobs.pending().take(PROVIDER_DEMAND_JOBS_MAX) {
-            if self.tables.rules().may_use_new_node(id) {
+        for id in self.jobs.pending().take(PROVIDER_DEMAND_JOBS_MAX) {
+            if self.may_use_new_node(id) {
                 demands.extend(self.node_demand_of(now, id));
             }
         }
@@ -137,23 +128,23 @@ impl Placement<'_> {
 
     /// Returns what a pending job needs of on-demand nodes, if a new node could help it.
     #[must_use]
-    pub fn node_demand_of(self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
-        let entry = self.tables.durable.jobs.get(&id)?;
-        let live = self.tables.jobs.live(id)?;
-        if !self.tables.jobs.is_pending(id) {
+    pub fn node_demand_of(&self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
+        let entry = self.jobs.get(id)?;
+        let live = self.jobs.live(id)?;
+        if !self.jobs.is_pending(id) {
             return None;
         }
-        let held = self.tables.durable.allocations.get(&id);
+        let held = self.durable.allocations.get(&id);
         let request = match held {
             Some(held) => &held.request.nodes,
             None => &entry.resource_request.nodes,
         };
-        if !request.only.is_empty() || held.is_none() && self.tables.allocations().is_inside_allocation(id) {
+        if !request.only.is_empty() || held.is_none() && self.is_inside_allocation(id) {
             return None;
         }
         let mut demand = ProviderJobDemand {
             is_exclusive: request.exclusive,
-            time_ns: self.tables.nodes().time_needed_ns(now, id),
+            time_ns: self.time_needed_ns(now, id),
             ..ProviderJobDemand::default()
         };
         if let Some(held) = held {
@@ -180,7 +171,7 @@ impl Placement<'_> {
             nodes_max => Some(nodes_max.saturating_sub(live.node_shares.node_count())),
         };
         let Some(job) = &live.job else {
-            let decode_spec = self.tables.jobs.spec_decoder()?;
+            let decode_spec = self.jobs.spec_decoder()?;
             let spec = decode_spec(&entry.resource_request, &entry.record.bytes())?;
             return Some(demand_of_all_ranks(&spec, MaxSubtaskNeed::from_needs(&spec.needs), demand));
         };

@@ -2,7 +2,7 @@
 
 use crate::cluster::nodes::downtime::JobDowntimes;
 use crate::cluster::priority::limits::ChargedLoad;
-use crate::cluster::{ClusterAction, Effects, JobId, NodeId, Nodes, Tables};
+use crate::cluster::{ClusterAction, Effects, JobId, NodeId, Tables};
 use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -24,12 +24,12 @@ impl JobDowntimes {
         id: JobId,
         (length_ns, age_ns): (u64, u64),
     ) {
-        if effects.jobs().cores_on(id, node) == 0 && !effects.jobs.is_unreconciled(id) {
+        if effects.cores_on(id, node) == 0 && !effects.jobs.is_unreconciled(id) {
             return;
         }
         let until = now.saturating_sub(age_ns);
         let pause = until.saturating_sub(length_ns)..until;
-        if effects.jobs().is_outage_length_estimated() {
+        if effects.is_outage_length_estimated() {
             // A credit now would exempt the job from the correction of the estimated outage.
             self.deferred_pauses.push((id, pause));
             return;
@@ -44,8 +44,8 @@ impl JobDowntimes {
         id: JobId,
         pause: Range<Tick>,
     ) {
-        if self.credit_time(effects, now, id, pause, effects.queues().charged_load(id)) {
-            for step in effects.allocations().jobs_in(id).collect::<Vec<_>>() {
+        if self.credit_time(effects, now, id, pause, effects.charged_load(id)) {
+            for step in effects.jobs_in(id).collect::<Vec<_>>() {
                 effects.restart_orphan_deadline(now, step);
             }
         }
@@ -68,7 +68,7 @@ impl JobDowntimes {
         time: Range<Tick>,
         load: ChargedLoad,
     ) -> bool {
-        let Some(entry) = effects.durable.jobs.get(&id) else { return false };
+        let Some(entry) = effects.jobs.get(id) else { return false };
         // A crash may have lost the record of a script's launch.
         let Some(started_at) = entry.started_at.or_else(|| effects.durable.allocations.get(&id)?.started_at)
         else {
@@ -87,30 +87,30 @@ impl JobDowntimes {
 
     /// Whether a job's run time is uncertain, so that its time limit cannot be enforced yet.
     pub(crate) fn is_run_time_uncertain(&self, tables: &Tables, now: Tick, id: JobId) -> bool {
-        tables.jobs().is_outage_length_estimated()
-            || tables.jobs().is_suspended(id)
+        tables.is_outage_length_estimated()
+            || tables.is_suspended(id)
             // A gather gets no credit for a stall, because only its time limit ends its wait for a lost node.
-            || self.has_stall(id) && !tables.allocations().is_gather(id)
-            || tables.nodes().is_awaiting_node_reports(now, id)
+            || self.has_stall(id) && !tables.is_gather(id)
+            || tables.is_awaiting_node_reports(now, id)
     }
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether a node may be down without the scheduler knowing.
-    pub(crate) fn is_node_silent(self, now: Tick, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.live(node) else { return false };
-        let allowed_ns = live.lease_ns.min(self.tables.config.silence_ns);
+    pub(crate) fn is_node_silent(&self, now: Tick, node: NodeId) -> bool {
+        let Some(live) = self.nodes.live(node) else { return false };
+        let allowed_ns = live.lease_ns.min(self.config.silence_ns);
         live.connection.is_none() || now.saturating_sub(live.last_heard) > allowed_ns
     }
 
     /// Whether the job may be paused, dead or done without the scheduler knowing.
-    pub(crate) fn is_awaiting_node_reports(self, now: Tick, id: JobId) -> bool {
-        if self.tables.jobs.is_unreconciled(id) {
+    pub(crate) fn is_awaiting_node_reports(&self, now: Tick, id: JobId) -> bool {
+        if self.jobs.is_unreconciled(id) {
             return true;
         }
-        let Some(live) = self.tables.jobs.live(id) else { return false };
+        let Some(live) = self.jobs.live(id) else { return false };
         for &node in &live.starter_nodes {
-            let Some(live_node) = self.tables.nodes.live(node) else { continue };
+            let Some(live_node) = self.nodes.live(node) else { continue };
             if self.is_node_silent(now, node)
                 || !live_node.has_listed_attempts()
                 || live_node.outstanding_ends.contains_key(&id)
@@ -122,16 +122,16 @@ impl Nodes<'_> {
     }
 
     /// Whether the job is suspended, or may be paused without the scheduler knowing.
-    pub(crate) fn may_be_paused(self, now: Tick, id: JobId) -> bool {
-        self.tables.jobs().is_suspended(id)
-            || self.tables.config.lease_terms.keeps_ranks() && self.is_awaiting_node_reports(now, id)
+    pub(crate) fn may_be_paused(&self, now: Tick, id: JobId) -> bool {
+        self.is_suspended(id)
+            || self.config.lease_terms.keeps_ranks() && self.is_awaiting_node_reports(now, id)
     }
 
     /// Whether several nodes have fallen silent and none is heard: the fault is then more likely the scheduler's.
-    pub(crate) fn is_scheduler_isolated(self, now: Tick) -> bool {
-        let terms = self.tables.config.lease_terms;
-        let lease_ns = self.tables.config.lease_ns;
-        let Some(silence_ns) = self.tables.nodes.leases().common_silence_ns(now) else { return false };
+    pub(crate) fn is_scheduler_isolated(&self, now: Tick) -> bool {
+        let terms = self.config.lease_terms;
+        let lease_ns = self.config.lease_ns;
+        let Some(silence_ns) = self.nodes.leases().common_silence_ns(now) else { return false };
         terms.keeps_ranks()
             && lease_ns / 2 <= silence_ns
             && silence_ns < lease_ns.saturating_add(terms.outage_max_ns)
@@ -139,20 +139,18 @@ impl Nodes<'_> {
 
     /// Whether expired leases are extended because the scheduler seems isolated while jobs run. Idle nodes stay up too:
     /// a restarted scheduler needs several silent nodes to see that it is still isolated.
-    pub(crate) fn should_extend_expired_leases(self, now: Tick) -> bool {
+    pub(crate) fn should_extend_expired_leases(&self, now: Tick) -> bool {
         if !self.is_scheduler_isolated(now) {
             return false;
         }
-        let runs = |id: &JobId| match self.tables.jobs().get(*id) {
+        let runs = |id: &JobId| match self.job(*id) {
             Some(view) => view.phase() == JobPhase::Running,
             None => false,
         };
-        let mut on_nodes = self.tables.nodes.all_live().values().flat_map(|node| &node.jobs);
-        on_nodes.any(runs) || self.tables.jobs.unreconciled().iter().any(runs)
+        let mut on_nodes = self.nodes.all_live().values().flat_map(|node| &node.jobs);
+        on_nodes.any(runs) || self.jobs.unreconciled().iter().any(runs)
     }
-}
 
-impl Tables {
     pub(crate) fn restart_orphan_deadline(&mut self, now: Tick, id: JobId) {
         let due = now.saturating_add(self.config.client_lost_ns);
         self.update_job_deadline(id, |live| {
@@ -169,7 +167,7 @@ pub(crate) fn credit_delayed_launch(tables: &mut Tables, now: Tick, id: JobId, o
     let Some(held) = tables.durable.allocations.get(&id) else { return };
     let Some(started_at) = held.started_at else { return };
     let ns = now.saturating_sub(started_at);
-    if ns >= TIME_LIMIT_DEFERRAL_NS && !tables.allocations().has_moved_placeholder(id) {
+    if ns >= TIME_LIMIT_DEFERRAL_NS && !tables.has_moved_placeholder(id) {
         tables.commit_record(ClusterRecord::Paused { job: id, until: now, ns }, out);
         tables.set_allocation_deadline(id);
     }

@@ -28,11 +28,11 @@ fn repeat_lost_gang_launch(
     booted: Tick,
     last_contact: Tick,
 ) -> Option<Request> {
-    let job = tables.jobs().decoded_job(id)?;
+    let job = tables.decoded_job(id)?;
     if !job.spec().is_gang() {
         return None;
     }
-    let mut lost = tables.jobs().expected_attempts_on(id, node);
+    let mut lost = tables.expected_attempts_on(id, node);
     let needs_cores = lost.is_empty();
     lost.extend(job.unreported_attempts_on(node.0));
     let is_unsent = |&(subtask, attempt): &(SubtaskId, Attempt)| {
@@ -47,7 +47,7 @@ fn repeat_lost_gang_launch(
         return None;
     }
     // A crash can lose the record of the job's start, and its user may then hold it as a job that waits.
-    let entry = tables.jobs().require_entry(id)?;
+    let entry = &tables.jobs[id];
     let is_held = entry.started_at.is_none() && entry.resource_request.waits.held != Hold::No;
     let nodes = match job.nodes_of_ranks() {
         Some(nodes) if !is_held => nodes,
@@ -70,19 +70,16 @@ fn repeat_lost_gang_launch(
 /// Records that a launch reached its node. Should the node later not know the attempt, it has lost its files and
 /// not just the launch.
 pub(crate) fn record_launch_arrived(tables: &mut Tables, id: JobId, subtask: SubtaskId, attempt: Attempt) {
-    let Some(view) = tables.jobs().get(id) else { return };
+    let Some(view) = tables.job(id) else { return };
     let Some(job) = view.job() else { return };
-    if (view.kind().runs_script() || job.spec().is_gang())
-        && job.accepts_reports_of(subtask, attempt)
-        && let Some(live) = tables.jobs.require_live_mut(id)
-    {
-        live.started_attempts.insert(subtask, attempt);
+    if (view.kind().runs_script() || job.spec().is_gang()) && job.accepts_reports_of(subtask, attempt) {
+        tables.jobs[id].live.started_attempts.insert(subtask, attempt);
     }
 }
 
 /// Whether a gang was launched so long before a node was last heard that the launch had time to reach that node.
 fn is_launch_old(tables: &Tables, id: JobId, attempt: Attempt, last_contact: Tick) -> bool {
-    let Some(entry) = tables.jobs().require_entry(id) else { return false };
+    let entry = &tables.jobs[id];
     let Some(started_at) = entry.started_at else { return false };
     attempt == Attempt(1) && last_contact.saturating_sub(started_at) > 2 * tables.config.lease_ns
 }
@@ -96,8 +93,8 @@ fn was_lost_in_transit(
     (subtask, attempt): (SubtaskId, Attempt),
     booted: Tick,
 ) -> bool {
-    let Some(entry) = tables.jobs().require_entry(id) else { return false };
-    let Some(live) = tables.jobs.require_live(id) else { return false };
+    let entry = &tables.jobs[id];
+    let live = &tables.jobs[id].live;
     // Such a launch waits for the disk, and so for the record of the job's start.
     let is_unsent = entry.resource_request.no_requeue && entry.started_at.is_none();
     // Pauses shift the start time, so then only the submission is known to precede every launch.
@@ -228,7 +225,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         let running = held.iter().filter(|held| !held.ended);
-        let id = match self.tables.jobs().unfinished_job_by_uuid(uuid) {
+        let id = match self.tables.unfinished_job_by_uuid(uuid) {
             Ok(id) => id,
             Err(remove) => {
                 for &HeldAttempt { subtask, attempt, .. } in running {
@@ -256,13 +253,13 @@ impl Cluster {
             self.record_job_start(now, id, out);
             self.step_job_with_events(now, id, ran, out);
         }
-        if self.tables.jobs().has_task_allocations(id) {
+        if self.tables.has_task_allocations(id) {
             for held in &adoptable {
                 let requests =
                     task_allocations::adopt_task(&mut self.tables, now, id, (node, uuid), held, out);
                 self.perform(now, requests, out);
             }
-        } else if let Some(job) = self.tables.jobs().job_with_gres(id)
+        } else if let Some(job) = self.tables.job_with_gres(id)
             && !job.spec().is_gang()
         {
             // Each rank gets a node share of its own, which then has exactly the devices that the rank uses.
@@ -315,28 +312,27 @@ impl Cluster {
                     self.perform(now, [relaunch], out);
                     continue;
                 }
-                let is_gang = self.tables.jobs().is_decoded_gang(id);
-                if is_gang && !self.tables.jobs().expected_attempts_on(id, node).is_empty() {
+                let is_gang = self.tables.is_decoded_gang(id);
+                if is_gang && !self.tables.expected_attempts_on(id, node).is_empty() {
                     self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
                 }
             }
-            let mut missing = self.tables.jobs().expected_attempts_on(id, node);
+            let mut missing = self.tables.expected_attempts_on(id, node);
             missing.retain(|(subtask, _)| !listed.contains(subtask));
             for attempt in missing {
                 if unsent.iter().any(|(task, waiting)| task.job == id && *waiting == attempt) {
                     continue;
                 }
-                let outcome = if self.tables.jobs().is_script(id)
-                    && was_lost_in_transit(&self.tables, id, attempt, booted)
-                {
-                    UNSTARTED_OUTCOME
-                } else {
-                    Outcome::Signalled(SIGKILL)
-                };
+                let outcome =
+                    if self.tables.is_script(id) && was_lost_in_transit(&self.tables, id, attempt, booted) {
+                        UNSTARTED_OUTCOME
+                    } else {
+                        Outcome::Signalled(SIGKILL)
+                    };
                 let (subtask, _) = attempt;
-                let was_suspended = self.tables.jobs().task_suspended_since(id, subtask).is_some();
+                let was_suspended = self.tables.task_suspended_since(id, subtask).is_some();
                 self.step_job(now, id, abandoned_end_event(attempt, outcome), out);
-                if was_suspended && outcome == UNSTARTED_OUTCOME && self.tables.jobs().is_unfinished(id) {
+                if was_suspended && outcome == UNSTARTED_OUTCOME && self.tables.is_unfinished(id) {
                     // The task was suspended in its prolog, and its next launch has to wait too.
                     self.perform(now, [Request::SuspendTasks { job: id, subtasks: vec![subtask] }], out);
                 }

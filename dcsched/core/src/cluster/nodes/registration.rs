@@ -16,7 +16,7 @@ impl Cluster {
         registration: NodeRegistration,
         out: &mut Vec<ClusterAction>,
     ) {
-        if self.tables.nodes().duplicate_node(&registration, now).is_some() {
+        if self.tables.duplicate_node(&registration, now).is_some() {
             return;
         }
         let id = find_or_add_node(&mut self.tables, &registration.name, out);
@@ -35,7 +35,7 @@ impl Cluster {
             // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
             // node may have saved the ends of scripts.
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {
-                if is_changed || !self.tables.jobs().is_script(job) {
+                if is_changed || !self.tables.is_script(job) {
                     self.downtime.credit_downtime(&mut self.tables.effects(out), now, job, id, away_since);
                     self.tables.set_has_starter(job, id, false);
                     self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
@@ -46,18 +46,17 @@ impl Cluster {
             node_cores::drop_node(&mut self.tables, id);
         }
         let home = registration.incarnation.state_dir_id;
-        let Some(node_record) = self.tables.nodes().require_record(id) else { return };
+        let node_record = &self.tables.durable.nodes[&id];
         let is_up = node_record.is_up;
         let is_at_home = node_record.state_dir_id == Some(home);
         let has_new_home = node_record.state_dir_id.is_some() && !is_at_home;
-        if let Some(live) = self.tables.nodes.require_live_mut(id) {
-            live.register(now, &registration, self.tables.config.lease_ns);
-            if has_new_home && let Some(link) = &mut live.connection {
-                // As after a reboot, the node cannot tell whether an earlier launch has reached it.
-                link.booted_at = now;
-            }
-            live.away_since.get_or_insert(away_since);
+        let live = &mut self.tables.nodes[id];
+        live.register(now, &registration, self.tables.config.lease_ns);
+        if has_new_home && let Some(link) = &mut live.connection {
+            // As after a reboot, the node cannot tell whether an earlier launch has reached it.
+            link.booted_at = now;
         }
+        live.away_since.get_or_insert(away_since);
         let request = on_node_cores_set(&mut self.tables, id, out);
         self.perform(now, [request], out);
         // The lease must be durable before anything is launched on the node.
@@ -70,9 +69,8 @@ impl Cluster {
         }
         if !is_up || !is_at_home {
             let seq = self.tables.journal.seq();
-            if let Some(live) = self.tables.nodes.require_live_mut(id) {
-                live.up_seq = seq;
-            }
+            let live = &mut self.tables.nodes[id];
+            live.up_seq = seq;
             self.unsynced_node_ups.push(seq, id);
             self.tables.journal.request_sync(out);
         }
@@ -96,10 +94,10 @@ pub(super) fn maybe_change_topology(
     id: NodeId,
     out: &mut Vec<ClusterAction>,
 ) -> Option<Request> {
-    if !tables.nodes().is_node_idle(id) {
+    if !tables.is_node_idle(id) {
         return None;
     }
-    let live = tables.nodes.require_live_mut(id)?;
+    let live = &mut tables.nodes[id];
     let (topology, memory_bytes) = *live.next_topology.take()?;
     live.cores.set_topology(&topology, memory_bytes);
     tables.queue_index.drop_queue_sizes();
@@ -107,11 +105,10 @@ pub(super) fn maybe_change_topology(
 }
 
 fn on_node_cores_set(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterAction>) -> Request {
-    if let Some(live) = tables.nodes.require_live(id) {
-        let size = live.cores.size();
-        if tables.nodes().node_size(id) != Some(&size) {
-            tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
-        }
+    let live = &tables.nodes[id];
+    let size = live.cores.size();
+    if tables.node_size(id) != Some(&size) {
+        tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
     }
     tables.update_node_tier(id);
     node_cores::restore_node(tables, id);

@@ -84,7 +84,7 @@ impl Cluster {
             FromStarter::Saved { subtask, attempt, has_checkpoint } => {
                 let effects = &mut self.tables.effects(out);
                 self.preemption.on_checkpoint_reply(effects, id, subtask, attempt, has_checkpoint);
-                if let Some(job) = self.tables.jobs().decoded_job(id)
+                if let Some(job) = self.tables.decoded_job(id)
                     && job.spec().options.rebalances()
                 {
                     self.step_job(now, id, JobEvent::Saved { subtask, attempt, has_checkpoint }, out);
@@ -103,9 +103,7 @@ impl Cluster {
                 self.step_job_with_events(now, id, events, out);
             }
             // Cores cannot leave a job before the end of their subtask is reported.
-            FromStarter::Vacated { subtask, attempt, .. }
-                if !self.tables.rules().must_yield_cores(id, node) =>
-            {
+            FromStarter::Vacated { subtask, attempt, .. } if !self.tables.must_yield_cores(id, node) => {
                 self.step_job(now, id, JobEvent::SlotVacated { subtask, attempt }, out);
             }
             FromStarter::Ended(EndReport {
@@ -124,7 +122,7 @@ impl Cluster {
                 // Most jobs have no incidents, and need none of the look-ups that concern those.
                 let has_incidents = end.has_job_incidents(&self.tables);
                 let is_heard = (has_incidents || !outcome.is_success())
-                    && self.tables.jobs().is_attempt_current(id, subtask, attempt);
+                    && self.tables.is_attempt_current(id, subtask, attempt);
                 if is_heard && !stopped {
                     preemptor::bar_preemption_on_start_failure(
                         &mut self.tables,
@@ -197,7 +195,7 @@ impl Cluster {
                 let ended = end.job_events(checkpoint, progress_cells, result);
                 let yields = yield_event(&self.tables, id, node);
                 let withdrawn =
-                    if lacks_spool { Some(self.tables.nodes().node_usability_event(id, node)) } else { None };
+                    if lacks_spool { Some(self.tables.node_usability_event(id, node)) } else { None };
                 self.step_job_with_events(now, id, withdrawn.into_iter().chain(ended).chain([yields]), out);
                 self.reported_end = None;
                 if lacks_spool && end.stopped {
@@ -222,7 +220,7 @@ impl Cluster {
     pub(crate) fn on_durable(&mut self, now: Tick, seq: u64, out: &mut Vec<ClusterAction>) {
         self.tables.journal.on_durable(now, seq);
         while let Some((request, job)) = self.unsynced_submissions.pop_durable(&self.tables.journal) {
-            if let Some(entry) = self.tables.durable.jobs.get(&job) {
+            if let Some(entry) = self.tables.jobs.get(job) {
                 out.push(ClusterAction::Accepted { request, job, uuid: entry.uuid });
             }
         }
@@ -253,9 +251,5 @@ impl Cluster {
 
 /// Tells a job whether it must give up the cores that become free on a node.
 fn yield_event(tables: &Tables, id: JobId, node: NodeId) -> JobEvent {
-    if tables.rules().must_yield_cores(id, node) {
-        JobEvent::Yield(Some(node.0))
-    } else {
-        JobEvent::Yield(None)
-    }
+    if tables.must_yield_cores(id, node) { JobEvent::Yield(Some(node.0)) } else { JobEvent::Yield(None) }
 }

@@ -23,7 +23,7 @@ impl Cluster {
         queues::update_stopped_queues(&mut self.tables, out);
         self.power.recover_power_saving(&mut self.tables.effects(out));
         task_allocations::recover_task_allocations(&mut self.tables);
-        for id in self.tables.durable.jobs.ids().collect::<Vec<_>>() {
+        for id in self.tables.jobs.ids().collect::<Vec<_>>() {
             self.recover_job(now, id, out);
         }
         self.has_started = true;
@@ -55,7 +55,7 @@ fn await_nodes_that_were_up(tables: &mut Tables, now: Tick) {
 /// upgrade, so nothing runs in them.
 fn end_allocations_without_script(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
     let ids = tables.durable.allocations.keys().copied();
-    let unused: Vec<_> = ids.filter(|id| tables.jobs().allocation_of(*id) != Some(*id)).collect();
+    let unused: Vec<_> = ids.filter(|id| tables.allocation_of(*id) != Some(*id)).collect();
     for allocation in unused {
         tables.commit_record(ClusterRecord::AllocationEnded { allocation }, out);
     }

@@ -36,10 +36,10 @@ impl SpoolFailures {
 
 /// Whether a job that has started could go on with the nodes that `counts` accepts. Independent subtasks need only one.
 fn can_go_on(tables: &Tables, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
-    if tables.jobs().is_script(id) || tables.jobs().is_decoded_gang(id) {
-        return tables.placement().has_enough_other_nodes(id, counts);
+    if tables.is_script(id) || tables.is_decoded_gang(id) {
+        return tables.has_enough_other_nodes(id, counts);
     }
-    let suits = |node: &NodeId| counts(*node) && tables.placement().suitable_cores(id, *node).is_some();
+    let suits = |node: &NodeId| counts(*node) && tables.suitable_cores(id, *node).is_some();
     tables.nodes.all_live().keys().any(suits)
 }
 
@@ -47,16 +47,16 @@ fn can_go_on(tables: &Tables, id: JobId, counts: impl Fn(NodeId) -> bool) -> boo
 /// that finds its disk bad has drained itself before it reports the attempt.
 pub(super) fn excuse_attempt(tables: &mut Tables, end: &AttemptEnd) -> bool {
     let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
-    let is_drained = !tables.nodes().is_node_in_service(node);
+    let is_drained = !tables.is_node_in_service(node);
     let is_of_node = is_drained && outcome != Outcome::SPOOL_FILLED;
     // The script of a step would be requeued, and its next step would begin a new count.
-    if tables.jobs().decoded_kind(id) == Some(JobKind::Step) {
+    if tables.decoded_kind(id) == Some(JobKind::Step) {
         return is_of_node;
     }
     let has_other_nodes = can_go_on(tables, id, |other| other != node);
-    let counted = if tables.jobs().is_decoded_gang(id) { SubtaskId(0) } else { subtask };
+    let counted = if tables.is_decoded_gang(id) { SubtaskId(0) } else { subtask };
     let Some(live_node) = tables.nodes.live(node) else { return false };
-    let Some(live) = tables.jobs.require_live_mut(id) else { return false };
+    let live = &mut tables.jobs[id].live;
     let faults = live.faults_mut();
     // Only a resume ends this, so a job that has no other node must not wait for one of a node in service.
     if is_drained || has_other_nodes {
@@ -85,8 +85,8 @@ pub(super) fn on_node_unusable(
     node: NodeId,
     out: &mut Vec<ClusterAction>,
 ) -> Option<Request> {
-    if let Some(script) = tables.jobs().outer_job(id)
-        && !tables.nodes().is_node_in_service(node)
+    if let Some(script) = tables.outer_job(id)
+        && !tables.is_node_in_service(node)
     {
         allocation::request_replacement_node(tables, script, node, out);
         if must_script_move(tables, script, id, node) {
@@ -98,9 +98,8 @@ pub(super) fn on_node_unusable(
 }
 
 fn must_script_move(tables: &Tables, script: JobId, id: JobId, node: NodeId) -> bool {
-    let jobs = tables.jobs();
-    let Some((inner, outer)) = jobs.get(id).zip(jobs.get(script)) else { return false };
-    let placement = jobs.placement_of(script, inner.resource_request().parent_task());
+    let Some((inner, outer)) = tables.job(id).zip(tables.job(script)) else { return false };
+    let placement = tables.placement_of(script, inner.resource_request().parent_task());
     let has_filled = tables.jobs.live(id).is_some_and(|live| live.faults().spool_failures.has_filled_spool);
     inner.kind() != JobKind::Step
         && outer.kind().is_batch()
@@ -108,7 +107,7 @@ fn must_script_move(tables: &Tables, script: JobId, id: JobId, node: NodeId) -> 
         && !has_filled
         && placement.is_some_and(|placement| placement.node == node.0)
         && !can_go_on(tables, id, |_| true)
-        && tables.nodes.all_live().keys().any(|other| tables.nodes().is_node_in_service(*other))
+        && tables.nodes.all_live().keys().any(|other| tables.is_node_in_service(*other))
 }
 
 /// Stops a job that has filled a spool, has work that waits, and has no node left. It would wait for ever.

@@ -7,7 +7,7 @@ use crate::cluster::preemption::preemptor;
 use crate::cluster::request::Request;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::state::live_job::JobNodeFaults;
-use crate::cluster::{Cluster, ClusterAction, JobId, Jobs, NodeId, Placement, Tables};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::{Attempt, JobUuid, LaunchStage, Outcome, SubtaskId, Tick};
 
@@ -23,12 +23,12 @@ pub(crate) const UNSTARTED_OUTCOME: Outcome = Outcome::NotLaunched { stage: Laun
 /// The outcome of an attempt that was stopped before it had started. It waits again, unless it has lost a node and must
 /// not be requeued.
 pub(crate) fn outcome_of_stop_before_start(
-    jobs: Jobs<'_>,
+    tables: &Tables,
     id: JobId,
     (subtask, attempt): (SubtaskId, Attempt),
 ) -> Outcome {
     const SIGTERM: u8 = 15;
-    if jobs.is_rerun_forbidden(id) && jobs.has_lost_step(id, subtask, attempt) {
+    if tables.is_rerun_forbidden(id) && tables.has_lost_step(id, subtask, attempt) {
         Outcome::Signalled(SIGTERM)
     } else {
         UNSTARTED_OUTCOME
@@ -56,7 +56,7 @@ pub(crate) fn unstarted_events(
     node: NodeId,
     attempts: Vec<(SubtaskId, Attempt)>,
 ) -> Vec<JobEvent> {
-    let mut events = vec![tables.nodes().node_usability_event(id, node)];
+    let mut events = vec![tables.node_usability_event(id, node)];
     for attempt in attempts {
         events.push(abandoned_end_event(attempt, UNSTARTED_OUTCOME));
     }
@@ -71,39 +71,35 @@ pub(super) struct StartRetry {
     pub request: Option<Request>,
 }
 
-impl Placement<'_> {
+impl Tables {
     /// Whether a job cannot run because of refusals: too few suitable nodes are left for it, or too many have refused
     /// it.
     #[must_use]
-    pub fn is_refused_by_nodes(self, id: JobId) -> bool {
-        let waits = !self.tables.jobs().has_preempted_in_vain(id);
-        !self.has_enough_other_nodes(id, |node| waits || has_free_cores(self.tables, id, node))
+    pub fn is_refused_by_nodes(&self, id: JobId) -> bool {
+        let waits = !self.has_preempted_in_vain(id);
+        !self.has_enough_other_nodes(id, |node| waits || has_free_cores(self, id, node))
     }
 
     /// The cores of a node that a job could use when it is idle; `None` if it does not suit the job.
-    pub(super) fn suitable_cores(self, id: JobId, node: NodeId) -> Option<u64> {
-        let tables = self.tables;
-        let request = tables.jobs().require_entry(id)?.resource_request.node_request();
-        let most = tables.jobs().decoded_job(id)?.max_need();
-        let is_inside = tables.jobs().outer_job(id).is_some();
-        let pool = if is_inside {
-            tables.allocations().core_pool_for_job(id, node)?
-        } else {
-            &tables.nodes.require_live(node)?.cores
-        };
+    pub(super) fn suitable_cores(&self, id: JobId, node: NodeId) -> Option<u64> {
+        let tables = self;
+        let request = tables.jobs[id].resource_request.node_request();
+        let most = tables.decoded_job(id)?.max_need();
+        let is_inside = tables.outer_job(id).is_some();
+        let pool = if is_inside { tables.core_pool_for_job(id, node)? } else { &tables.nodes[node].cores };
         let cores = if is_inside { pool.carved_core_count() } else { pool.core_count() };
         let is_in_queue = || match tables.queue_index.subqueue_of(id) {
-            Some(subqueue) => tables.rules().queue_has_node(subqueue.queue, node),
+            Some(subqueue) => tables.queue_has_node(subqueue.queue, node),
             None => true,
         };
         let is_open = if is_inside {
-            tables.allocations().parent_task_has_node(id, node)
+            tables.parent_task_has_node(id, node)
         } else {
-            tables.nodes().is_node_in_service(node) && is_in_queue()
+            tables.is_node_in_service(node) && is_in_queue()
         };
         let suits = is_open
-            && request.allows_node(tables.nodes().node_name(node))
-            && !tables.nodes().has_node_refused(node, id)
+            && request.allows_node(tables.node_name(node))
+            && !tables.has_node_refused(node, id)
             && self.has_requested_gres(id, node)
             && cores >= most.cores
             && pool.memory_bytes() >= most.mem_bytes;
@@ -111,15 +107,15 @@ impl Placement<'_> {
     }
 
     /// Whether a job could run on those nodes that `counts` accepts and that have not refused it, if they were idle.
-    pub(crate) fn has_enough_other_nodes(self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
-        let Some(live) = self.tables.jobs.live(id) else { return false };
+    pub(crate) fn has_enough_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
+        let Some(live) = self.jobs.live(id) else { return false };
         if live.job.is_none() || live.faults().suspect_nodes.len() >= START_FAILURE_NODES_MAX {
             return false;
         }
         let mut nodes = Vec::new();
         let mut all_cores = 0;
-        for &node in self.tables.nodes.all_live().keys() {
+        for &node in self.nodes.all_live().keys() {
             if let Some(cores) = self.suitable_cores(id, node)
                 && counts(node)
             {
@@ -134,7 +130,7 @@ impl Placement<'_> {
             return false;
         }
         let Some(shape) = self.whole_shape_request(id) else { return true };
-        let demand = ShapeDemand::new(shape, self.tables.queues().shape_rules_of(id));
+        let demand = ShapeDemand::new(shape, self.shape_rules_of(id));
         self.fits_on_idle(&demand, nodes.into_iter())
     }
 }
@@ -148,7 +144,7 @@ pub(crate) fn exclude_node(
     subtask: Option<SubtaskId>,
     why: String,
 ) {
-    if tables.nodes().has_node_refused(node, id) {
+    if tables.has_node_refused(node, id) {
         return;
     }
     let Some(live) = tables.jobs.live_mut(id) else { return };
@@ -160,16 +156,15 @@ pub(crate) fn exclude_node(
 /// Tries to move an attempt that failed to start to another node.
 pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -> StartRetry {
     let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
-    let Some(entry) = tables.durable.jobs.get(&id) else { return StartRetry::default() };
+    let Some(entry) = tables.jobs.get(id) else { return StartRetry::default() };
     let Some(live) = tables.jobs.live(id) else { return StartRetry::default() };
     let Outcome::NotLaunched { stage, .. } = outcome else { return StartRetry::default() };
     // A shortage of processes or descriptors is transient, and jobs other than scripts have restarts for it.
-    let is_transient =
-        matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !tables.jobs().is_script(id);
+    let is_transient = matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !tables.is_script(id);
     if is_transient
         || entry.resource_request.step.is_some()
         || live.is_at_fault
-        || !tables.jobs().is_attempt_current(id, subtask, attempt)
+        || !tables.is_attempt_current(id, subtask, attempt)
     {
         return StartRetry::default();
     }
@@ -177,13 +172,13 @@ pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -
     let why = if has_notice { live.faults().last_notice.clone() } else { outcome.to_string() };
     let is_detached = entry.resource_request.detached;
     exclude_node(tables, id, node, Some(subtask), why);
-    let Some(live) = tables.jobs.require_live(id) else { return StartRetry::default() };
+    let live = &tables.jobs[id].live;
     // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
-    let is_patient = is_detached && !tables.jobs().has_preempted_in_vain(id);
+    let is_patient = is_detached && !tables.has_preempted_in_vain(id);
     let is_ready =
         |other| is_patient || has_free_cores(tables, id, other) || live.node_shares.cores_on(other) > 0;
     let is_blamed = !live.faults().suspect_nodes.contains_key(&node);
-    if is_blamed || tables.placement().has_enough_other_nodes(id, is_ready) {
+    if is_blamed || tables.has_enough_other_nodes(id, is_ready) {
         tables.pass.request_pass();
         let withdrawn = JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true };
         let request = Request::step(id, [withdrawn, abandoned_end_event((subtask, attempt), outcome)]);
@@ -193,7 +188,7 @@ pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -
 }
 
 fn has_free_cores(tables: &Tables, id: JobId, node: NodeId) -> bool {
-    let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return false };
+    let Some(pool) = tables.core_pool_for_job(id, node) else { return false };
     pool.free_count() > 0
 }
 
@@ -208,9 +203,9 @@ pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd
     let declined = job.decline_node(subtask, node.0);
     let is_left = |other: NodeId| {
         !declined.contains(&other.0)
-            && tables.allocations().core_pool_for_job(id, other).is_some()
-            && tables.rules().meets_constraint(id, other)
-            && tables.placement().suitable_cores(id, other).is_some()
+            && tables.core_pool_for_job(id, other).is_some()
+            && tables.meets_constraint(id, other)
+            && tables.suitable_cores(id, other).is_some()
     };
     if !tables.nodes.all_live().keys().copied().any(is_left) {
         return None;
@@ -221,7 +216,7 @@ pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd
 
 /// Clears the suspect nodes of a job that starts nowhere, so that its other subtasks may use them again.
 fn clear_suspect_nodes(tables: &mut Tables, id: JobId) -> Option<Request> {
-    let live = tables.jobs.require_live_mut(id)?;
+    let live = &mut tables.jobs[id].live;
     live.is_at_fault = true;
     let suspects = std::mem::take(&mut live.faults_mut().suspect_nodes);
     for (node, failed_subtask) in &suspects {
@@ -231,7 +226,7 @@ fn clear_suspect_nodes(tables: &mut Tables, id: JobId) -> Option<Request> {
         }
     }
     tables.pass.request_pass();
-    let events = suspects.into_keys().map(|node| tables.nodes().node_usability_event(id, node));
+    let events = suspects.into_keys().map(|node| tables.node_usability_event(id, node));
     Some(Request::step(id, events))
 }
 
@@ -245,8 +240,8 @@ pub(crate) fn blame_failed_nodes(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    let Some(entry) = tables.durable.jobs.get(&id) else { return requests };
-    let Some(live) = tables.jobs.live_mut(id) else { return requests };
+    let Some(entry) = tables.jobs.get_mut(id) else { return requests };
+    let live = &mut entry.live;
     let uid = entry.uid;
     let mut blamed = Vec::new();
     live.is_at_fault = false;
@@ -268,7 +263,7 @@ pub(crate) fn blame_failed_nodes(
         let users = &mut live_node.blamed_by;
         users.retain(|_, at| now.saturating_sub(*at) < NODE_BLAME_EXPIRY_NS);
         users.insert(uid, now);
-        if users.len() >= FAILED_USERS_TO_DRAIN_NODE && tables.nodes().is_node_in_service(node) {
+        if users.len() >= FAILED_USERS_TO_DRAIN_NODE && tables.is_node_in_service(node) {
             // All users read this reason, and the cause may name a user's file.
             let reason = format!(
                 "jobs of several users fail to start here and start elsewhere; see dcctl explain {id}"
@@ -289,12 +284,13 @@ impl Cluster {
         why: String,
         out: &mut Vec<ClusterAction>,
     ) {
-        let Some(id) = self.tables.jobs().job_by_uuid(uuid) else { return };
+        let Some(id) = self.tables.job_by_uuid(uuid) else { return };
         exclude_node(&mut self.tables, id, node, None, why);
         preemptor::bar_from_preempting(&mut self.tables, id, None, out);
-        let jobs = self.tables.jobs();
-        if jobs.is_script(id) || crate::cluster::jobs::file_protection::restarts_need_evidence(jobs, id) {
-            let events = unstarted_events(&self.tables, id, node, jobs.expected_attempts_on(id, node));
+        if self.tables.is_script(id)
+            || crate::cluster::jobs::file_protection::restarts_need_evidence(&self.tables, id)
+        {
+            let events = unstarted_events(&self.tables, id, node, self.tables.expected_attempts_on(id, node));
             self.step_job_with_events(now, id, events, out);
         }
         self.lose_starter(now, id, node, out);

@@ -29,15 +29,12 @@ impl OccupiedPart {
     }
 
     pub fn cpus(&self, tables: &Tables, node: NodeId) -> CpuSet {
-        match tables.nodes.require_live(node) {
-            Some(live) => live.cores.cpus_of(&self.cores),
-            None => CpuSet::new(),
-        }
+        tables.nodes[node].cores.cpus_of(&self.cores)
     }
 }
 
 pub(crate) fn occupy_for_allocation(tables: &mut Tables, id: JobId, node: NodeId) {
-    let Some(allocation) = tables.allocations().own(id) else { return };
+    let Some(allocation) = tables.own_allocation(id) else { return };
     let Some(pool) = allocation.pools().get(&node) else { return };
     if tables.occupancies.is_tracked(node) {
         occupy(tables, RunId::of_job(id), node, OccupiedPart::from_pool(pool, None), true);
@@ -52,7 +49,7 @@ pub(crate) fn occupy_for_launch(
     at: &RankPlacement,
 ) {
     let (subtask, _) = attempt;
-    if let Some(task) = tables.allocations().of_subtask(id, subtask) {
+    if let Some(task) = tables.allocation_for_subtask(id, subtask) {
         let mut parts = Vec::new();
         for (&node, pool) in task.pools() {
             if tables.occupancies.is_tracked(node) {
@@ -60,19 +57,18 @@ pub(crate) fn occupy_for_launch(
             }
         }
         for (node, part) in parts {
-            occupy(tables, tables.allocations().occupant_of(id, subtask), node, part, true);
+            occupy(tables, tables.occupant_of(id, subtask), node, part, true);
         }
         return;
     }
     let node = NodeId(at.node);
-    if !tables.occupancies.is_tracked(node) || tables.jobs().allocation_of(id).is_some() {
+    if !tables.occupancies.is_tracked(node) || tables.allocation_of(id).is_some() {
         return;
     }
-    let occupant = tables.allocations().occupant_of(id, subtask);
+    let occupant = tables.occupant_of(id, subtask);
     if occupant.task.is_some() {
         occupy(tables, occupant, node, part_of_task(tables, id, attempt, at), true);
-    } else if let Some(live) = tables.jobs.require_live(id)
-        && let Some(share) = live.node_shares.get(at.node_share)
+    } else if let Some(share) = tables.jobs[id].live.node_shares.get(at.node_share)
         && share.last_launch.is_none()
     {
         occupy(tables, occupant, node, part_of_shares(tables, id, node), true);
@@ -81,7 +77,7 @@ pub(crate) fn occupy_for_launch(
 
 /// Begins the occupancies of all nodes of a gang, so that its first launch waits for their prologs too.
 pub(crate) fn occupy_for_gang(tables: &mut Tables, id: JobId, nodes: &[u32]) {
-    if tables.jobs().allocation_of(id).is_some() {
+    if tables.allocation_of(id).is_some() {
         return;
     }
     let occupant = RunId::of_job(id);
@@ -102,9 +98,9 @@ fn part_of_task(
     attempt: (SubtaskId, Attempt),
     at: &RankPlacement,
 ) -> OccupiedPart {
-    let Some(live) = tables.jobs.require_live(array) else { return OccupiedPart::default() };
+    let live = &tables.jobs[array].live;
     let Some(share) = live.node_shares.get(at.node_share) else { return OccupiedPart::default() };
-    let Some(node) = tables.nodes.require_live(NodeId(at.node)) else { return OccupiedPart::default() };
+    let node = &tables.nodes[NodeId(at.node)];
     let cores: Vec<u32> = if at.cpus.is_empty() {
         at.cores.iter().filter_map(|core| share.node_core_index(*core)).collect()
     } else {
@@ -116,15 +112,14 @@ fn part_of_task(
 
 fn part_of_shares(tables: &Tables, id: JobId, node: NodeId) -> OccupiedPart {
     let mut part = OccupiedPart::default();
-    let Some(live) = tables.jobs.require_live(id) else { return part };
+    let live = &tables.jobs[id].live;
     for (_, share) in live.node_shares.iter() {
         if share.node != node {
             continue;
         }
         let cores = share.held_cores();
-        if let Some(live_node) = tables.nodes.require_live(node) {
-            part.devices.extend(live_node.cores.device_pool.devices_of_cores(&cores));
-        }
+        let live_node = &tables.nodes[node];
+        part.devices.extend(live_node.cores.device_pool.devices_of_cores(&cores));
         part.cores.extend(cores);
         part.mem_bytes += share.memory_bytes;
     }
@@ -133,23 +128,22 @@ fn part_of_shares(tables: &Tables, id: JobId, node: NodeId) -> OccupiedPart {
 
 /// All occupants of a node, by what jobs hold and run there.
 pub(super) fn occupants_of_node(tables: &Tables, node: NodeId) -> Vec<(RunId, OccupiedPart)> {
-    let jobs = tables.jobs();
     let mut all = Vec::new();
-    let Some(live) = tables.nodes.require_live(node) else { return all };
+    let live = &tables.nodes[node];
     for &id in &live.jobs {
         if tables.allocations.has_any(id) {
-            for allocation in tables.allocations().of_job(id) {
+            for allocation in tables.allocation_for_job(id) {
                 all.extend(occupant_of_allocation(tables, allocation, node));
             }
-        } else if let Some(job) = jobs.decoded_job(id)
-            && jobs.kind(id) == Some(JobKind::Array)
+        } else if let Some(job) = tables.decoded_job(id)
+            && tables.job_kind(id) == Some(JobKind::Array)
         {
-            for (subtask, attempt) in jobs.expected_attempts_on(id, node) {
+            for (subtask, attempt) in tables.expected_attempts_on(id, node) {
                 let Some(running) = job.running(subtask) else { continue };
                 let part = part_of_task(tables, id, (subtask, attempt), &running.placement);
-                all.push((tables.allocations().occupant_of(id, subtask), part));
+                all.push((tables.occupant_of(id, subtask), part));
             }
-        } else if jobs.allocation_of(id).is_none() && has_launched_on(tables, id, node) {
+        } else if tables.allocation_of(id).is_none() && has_launched_on(tables, id, node) {
             all.push((RunId::of_job(id), part_of_shares(tables, id, node)));
         }
     }
@@ -166,24 +160,24 @@ fn occupant_of_allocation(
     let Some(subtask) = target.subtask else {
         return Some((RunId::of_job(target.job), OccupiedPart::from_pool(pool, None)));
     };
-    let Some(array) = tables.jobs().decoded_job(target.job) else {
+    let Some(array) = tables.decoded_job(target.job) else {
         // The array has ended, and a step that is still being stopped keeps the task's allocation.
         let step = *allocation.jobs().first()?;
-        let occupant = RunId::new(target.job, tables.jobs().get(step)?.resource_request().parent_task());
+        let occupant = RunId::new(target.job, tables.job(step)?.resource_request().parent_task());
         return Some((occupant, OccupiedPart::from_pool(pool, None)));
     };
     let state = array.durable().subtasks.get(subtask.index())?;
     // A granted attempt has no allocation yet, so this allocation belongs to the previous attempt.
     let is_granted = state.phase == dc_job::job::SubtaskPhase::Granted;
     let attempt = Attempt(state.attempt.0.saturating_sub(is_granted.into()));
-    let occupant = tables.allocations().occupant_of(target.job, subtask);
+    let occupant = tables.occupant_of(target.job, subtask);
     Some((occupant, OccupiedPart::from_pool(pool, Some((subtask, attempt)))))
 }
 
 fn has_launched_on(tables: &Tables, id: JobId, node: NodeId) -> bool {
     let Some(live) = tables.jobs.live(id) else { return false };
     live.node_shares.iter().any(|(_, share)| share.node == node && share.last_launch.is_some())
-        || !tables.jobs().expected_attempts_on(id, node).is_empty()
+        || !tables.expected_attempts_on(id, node).is_empty()
 }
 
 pub(super) fn occupy(
@@ -219,7 +213,7 @@ fn add_occupancy(
     node: NodeId,
     needs_prolog: bool,
 ) -> Option<OccupancyKey> {
-    let view = tables.jobs().require(job)?;
+    let view = tables.view_of(job);
     let uuid = view.uuid();
     let uid = view.uid();
     let number = tables.occupancies.next_number(tables.queue_index.now());
@@ -233,7 +227,7 @@ fn add_occupancy(
 
 /// Notes that a job's starter is from an earlier occupancy, whose epilog may have killed it.
 fn note_earlier_starter(tables: &mut Tables, id: JobId, node: NodeId) {
-    if tables.jobs().is_script(id) {
+    if tables.is_script(id) {
         // A script's starter is being closed.
         forget_idle_starter(tables, id, node);
     } else if let Some(live) = tables.nodes.live_mut(node)
@@ -259,7 +253,7 @@ fn end_replaced_tasks(tables: &mut Tables, occupant: RunId, node: NodeId, part: 
     for key in tables.occupancies.current_of_job(occupant.job, node) {
         let Some(old) = tables.occupancies.get(key) else { continue };
         let Some((subtask, attempt)) = old.attempt else { continue };
-        if old.attempt == part.attempt || tables.jobs().is_attempt_running(occupant.job, subtask, attempt) {
+        if old.attempt == part.attempt || tables.is_attempt_running(occupant.job, subtask, attempt) {
             continue;
         }
         if old.occupant() == occupant || part.cores.iter().any(|core| old.held.contains(core)) {

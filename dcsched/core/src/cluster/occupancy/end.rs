@@ -20,7 +20,7 @@ fn wait_status(outcome: Outcome) -> u16 {
 
 /// Returns the cores and memory of a node share to the pool that they came from.
 pub(crate) fn give_back_share(tables: &mut Tables, id: JobId, node: NodeId, cores: &[u32], mem_bytes: u64) {
-    if tables.jobs().allocation_of(id).is_none() && !tables.jobs().has_task_allocations(id) {
+    if tables.allocation_of(id).is_none() && !tables.has_task_allocations(id) {
         give_back_to_node(tables, id, node, cores, mem_bytes);
     } else if let Some(pool) = tables.core_pool_for_job_mut(id, node) {
         pool.release(cores, mem_bytes);
@@ -65,7 +65,7 @@ pub(crate) fn record_status_for_epilogs(
     if tables.occupancies.is_empty() {
         return;
     }
-    let occupant = tables.allocations().occupant_of(id, subtask);
+    let occupant = tables.occupant_of(id, subtask);
     let new = wait_status(outcome);
     let keys: Vec<_> = tables.occupancies.current(occupant).map(|(key, _)| key).collect();
     for key in keys {
@@ -109,7 +109,7 @@ pub(crate) fn send_occupancy_orders(tables: &mut Tables, out: &mut Vec<ClusterAc
 fn awaits_earlier_epilog(tables: &Tables, occupant: RunId) -> bool {
     for node in tables.occupancies.nodes_with_due_epilog(occupant) {
         let of_task = jobs_of_task_on(tables, occupant, node);
-        if of_task.iter().all(|id| tables.jobs().is_being_stopped(*id)) {
+        if of_task.iter().all(|id| tables.is_being_stopped(*id)) {
             return true;
         }
     }
@@ -122,12 +122,12 @@ fn may_have_unreported_epilog(tables: &Tables, live: &LiveOccupancy) -> bool {
         return false;
     }
     let subtask = live.attempt.map_or(SubtaskId(0), |(subtask, _)| subtask);
-    matches!(tables.jobs().get(live.occupant().job), Some(view) if view.interruption(subtask).is_some())
+    matches!(tables.job(live.occupant().job), Some(view) if view.interruption(subtask).is_some())
 }
 
 fn send_occupancy_begin(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
     let Some(live) = tables.occupancies.get(key) else { return };
-    let is_of_script = tables.jobs().is_script(live.occupant().job);
+    let is_of_script = tables.is_script(live.occupant().job);
     if is_of_script
         && !live.is_known_to_node
         && (awaits_earlier_epilog(tables, live.occupant()) || may_have_unreported_epilog(tables, live))
@@ -161,14 +161,14 @@ fn send_occupancy_end(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<Clus
     }
     let mut own = 0;
     if task.is_none()
-        && let Some(view) = tables.jobs().get(id)
+        && let Some(view) = tables.job(id)
         && let Some(status) = view.status()
     {
         own = u16::from(status) << 8;
     }
     let status = live.status.unwrap_or(JobWaitStatus { own, of_steps: 0 });
     // An epilog may kill all processes of the user. The starter of another job may still have output to deliver.
-    if tables.jobs().is_script(id)
+    if tables.is_script(id)
         && tables.occupancies.current_of_job(id, node).is_empty()
         && begin::forget_idle_starter(tables, id, node)
     {
@@ -184,7 +184,7 @@ fn jobs_of_task_on(tables: &Tables, occupant: RunId, node: NodeId) -> Vec<JobId>
         && let Some(live) = tables.nodes.live(node)
     {
         for &id in &live.starter_jobs {
-            let Some(view) = tables.jobs().get(id) else { continue };
+            let Some(view) = tables.job(id) else { continue };
             let request = view.resource_request();
             if request.allocation == Some(occupant.job) && request.parent_task() == occupant.task {
                 found.push(id);

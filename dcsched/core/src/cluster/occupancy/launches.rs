@@ -5,7 +5,7 @@ use crate::cluster::nodes::start_failure;
 use crate::cluster::nodes::start_failure::{abandoned_end_event, outcome_of_stop_before_start};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::preemptor;
-use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, Nodes, RunId, Tables, Target};
+use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, NodeId, RunId, Tables, Target};
 use dc_job::job::JobEvent;
 use dc_model::cluster::occupancy::OccupancyPhase;
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick};
@@ -131,8 +131,8 @@ impl HeldLaunches {
     ) {
         let (subtask, _) = attempt;
         let may_have_prolog = !effects.occupancies.is_empty() || effects.occupancies.has_hooks(node);
-        if may_have_prolog || effects.jobs().task_suspended_since(job, subtask).is_some() {
-            let occupant = effects.allocations().occupant_of(job, subtask);
+        if may_have_prolog || effects.task_suspended_since(job, subtask).is_some() {
+            let occupant = effects.occupant_of(job, subtask);
             if awaits_prolog(effects, job, occupant, node) {
                 let held = self.orders.entry((occupant, node)).or_default();
                 held.push(HeldOrder { job, attempt, action });
@@ -156,7 +156,7 @@ impl HeldLaunches {
             return;
         }
         let (subtask, _) = attempt;
-        let key = (effects.allocations().occupant_of(job, subtask), node);
+        let key = (effects.occupant_of(job, subtask), node);
         let starts_attempt = |order: &HeldOrder| order.job == job && order.attempts().contains(&attempt);
         if let Some(held) = self.orders.get_mut(&key)
             && let Some(position) = held.iter().position(starts_attempt)
@@ -193,7 +193,7 @@ impl HeldLaunches {
                 let (subtask, attempt) = order.attempt;
                 if order.job == occupant.job && has_lost_node_in_prolog(effects, occupant) {
                     self.withdrawn.push((order.job, order.attempt));
-                } else if effects.jobs().is_attempt_current(order.job, subtask, attempt) {
+                } else if effects.is_attempt_current(order.job, subtask, attempt) {
                     effects.open_starters(order.job, node);
                     effects.emit(order.action);
                 }
@@ -226,22 +226,19 @@ impl HeldLaunches {
     }
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether any node runs the prolog of a job that is no array.
     #[must_use]
-    pub fn runs_prolog_of(self, id: JobId) -> bool {
-        self.tables
-            .occupancies
-            .current(RunId::of_job(id))
-            .any(|(_, live)| live.phase == OccupancyPhase::Prolog)
+    pub fn runs_prolog_of(&self, id: JobId) -> bool {
+        self.occupancies.current(RunId::of_job(id)).any(|(_, live)| live.phase == OccupancyPhase::Prolog)
     }
 
     /// Whether nothing of a job can have been launched on a node since its last epilog there.
-    pub(crate) fn is_before_first_launch(self, id: JobId, node: NodeId) -> bool {
-        if self.tables.occupancies.current_of_job(id, node).is_empty() {
+    pub(crate) fn is_before_first_launch(&self, id: JobId, node: NodeId) -> bool {
+        if self.occupancies.current_of_job(id, node).is_empty() {
             return false;
         }
-        let Some(live) = self.tables.nodes.live(node) else { return false };
+        let Some(live) = self.nodes.live(node) else { return false };
         let has_launch = live.starter_jobs.contains(&id) && !live.idle_starter_jobs.contains(&id);
         live.has_listed_attempts() && !has_launch
     }
@@ -249,16 +246,14 @@ impl Nodes<'_> {
 
 /// Whether a job, or the task in which it runs, is suspended.
 fn is_suspended(tables: &Tables, job: JobId, occupant: RunId) -> bool {
-    let jobs = tables.jobs();
-    let subtask = occupant.task.and_then(|index| jobs.decoded_array(occupant.job)?.subtask(index));
+    let subtask = occupant.task.and_then(|index| tables.decoded_array(occupant.job)?.subtask(index));
     let is_task_suspended =
-        matches!(subtask, Some(subtask) if jobs.task_suspended_since(occupant.job, subtask).is_some());
-    jobs.is_suspended(job) || is_task_suspended
+        matches!(subtask, Some(subtask) if tables.task_suspended_since(occupant.job, subtask).is_some());
+    tables.is_suspended(job) || is_task_suspended
 }
 
 /// A job that was suspended during its prolog stays unlaunched.
 fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> bool {
-    let jobs = tables.jobs();
     if is_suspended(tables, job, occupant) {
         return true;
     }
@@ -267,37 +262,37 @@ fn awaits_prolog(tables: &Tables, job: JobId, occupant: RunId, node: NodeId) -> 
     if !tables.occupancies.is_tracked(node) {
         let must_wait = match tables.occupancies.current_on(occupant, node) {
             Some(key) => matches!(tables.occupancies.get(key), Some(own) if own.has_failed),
-            None => tables.occupancies.has_hooks(node) && jobs.step_request_of(job).is_some(),
+            None => tables.occupancies.has_hooks(node) && tables.step_request_of(job).is_some(),
         };
         if must_wait {
             return true;
         }
     }
-    if job == occupant.job && (jobs.is_script(job) || jobs.is_decoded_gang(job)) {
+    if job == occupant.job && (tables.is_script(job) || tables.is_decoded_gang(job)) {
         return tables.occupancies.current(occupant).any(|(_, live)| live.phase == OccupancyPhase::Prolog);
     }
     let Some(key) = tables.occupancies.current_on(occupant, node) else { return false };
     let Some(own) = tables.occupancies.get(key) else { return false };
     // A step may arrive between a failed prolog and the end of its job, which then withdraws the launch.
-    let is_late_step = job != occupant.job && own.has_failed && jobs.is_being_stopped(occupant.job);
+    let is_late_step = job != occupant.job && own.has_failed && tables.is_being_stopped(occupant.job);
     own.phase == OccupancyPhase::Prolog || is_late_step
 }
 
 /// Whether a node of a batch script or task was lost while its launch waited. It starts on all its nodes or not at all.
 fn has_lost_node_in_prolog(tables: &Tables, run: RunId) -> bool {
-    let Some(view) = tables.jobs().get(run.job) else { return false };
+    let Some(view) = tables.job(run.job) else { return false };
     if !view.is_script() || view.kind() == JobKind::Interactive {
         return false;
     }
-    let Some(allocation) = tables.allocations().of_run(run) else { return false };
+    let Some(allocation) = tables.allocation_for_run(run) else { return false };
     let is_up = |node: NodeId| matches!(tables.durable.nodes.get(&node), Some(known) if known.is_up);
-    tables.jobs().is_waiting_for_nodes(run.job) || allocation.holdings().any(|holding| !is_up(holding.node))
+    tables.is_waiting_for_nodes(run.job) || allocation.holdings().any(|holding| !is_up(holding.node))
 }
 
 /// Ends the allocation of a task that was not launched, as after a reported end. It may have a node that is lost or has
 /// failed, so the next task must not get it.
 fn release_of_task(tables: &Tables, id: JobId, subtask: SubtaskId) -> Option<JobEvent> {
-    let task = tables.allocations().of_subtask(id, subtask)?;
+    let task = tables.allocation_for_subtask(id, subtask)?;
     let node = task.holdings().next().map(|holding| holding.node.0);
     Some(JobEvent::Yield(node))
 }
@@ -305,7 +300,7 @@ fn release_of_task(tables: &Tables, id: JobId, subtask: SubtaskId) -> Option<Job
 /// Makes a running script or task wait for another node in place of this one.
 fn give_up_further_node(tables: &mut Tables, run: RunId, node: NodeId, out: &mut Vec<ClusterAction>) {
     allocation::request_replacement_node(tables, run.job, node, out);
-    if let Some(task) = tables.allocations().of_run(run)
+    if let Some(task) = tables.allocation_for_run(run)
         && let Some(Target { subtask: Some(subtask), .. }) = task.target()
         && task.holdings().skip(1).any(|holding| holding.node == node)
     {
@@ -316,9 +311,9 @@ fn give_up_further_node(tables: &mut Tables, run: RunId, node: NodeId, out: &mut
 /// The steps and dcruns of a script or task that have cores on a node. Their launches may not be ordered yet.
 fn inner_jobs_on(tables: &Tables, run: RunId, node: NodeId) -> Vec<JobId> {
     let mut found = Vec::new();
-    let Some(allocation) = tables.allocations().of_run(run) else { return found };
+    let Some(allocation) = tables.allocation_for_run(run) else { return found };
     for &id in allocation.jobs() {
-        if id != run.job && tables.jobs().cores_on(id, node) > 0 {
+        if id != run.job && tables.cores_on(id, node) > 0 {
             found.push(id);
         }
     }
@@ -344,14 +339,14 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         let id = occupant.job;
-        let is_script = self.tables.jobs().is_script(id);
+        let is_script = self.tables.is_script(id);
         let (scripts, mut others) = self.held_launches.drop_for_failed_prolog(occupant, node, is_script);
         others.extend(inner_jobs_on(&self.tables, occupant, node));
         // The ranks of a gang on other nodes are stopped by the loss of this one.
         self.held_launches.release_launches(&mut self.tables.effects(out), occupant);
         for other in others {
             // The job may have been forgotten while its launch waited.
-            let Some(view) = self.tables.jobs().get(other) else { continue };
+            let Some(view) = self.tables.job(other) else { continue };
             self.on_node_refused_job(now, node, view.uuid(), why.to_owned(), out);
         }
         if !is_script {
@@ -359,7 +354,7 @@ impl Cluster {
         }
         start_failure::exclude_node(&mut self.tables, id, node, None, why.to_owned());
         preemptor::bar_from_preempting(&mut self.tables, id, None, out);
-        let runs = match self.tables.jobs().decoded_job(id) {
+        let runs = match self.tables.decoded_job(id) {
             Some(job) => scripts.is_empty() && !job.is_idle(),
             None => false,
         };
@@ -367,10 +362,8 @@ impl Cluster {
             give_up_further_node(&mut self.tables, occupant, node, out);
         }
         // An srun or salloc has already got its list of nodes.
-        let must_end = match self.tables.jobs().require(id) {
-            Some(view) => view.kind() == JobKind::Interactive && !(view.resource_request().no_kill && runs),
-            None => false,
-        };
+        let entry = &self.tables.jobs[id];
+        let must_end = entry.kind == JobKind::Interactive && !(entry.resource_request.no_kill && runs);
         let release = scripts.first().and_then(|(subtask, _)| release_of_task(&self.tables, id, *subtask));
         let mut events = start_failure::unstarted_events(&self.tables, id, node, scripts);
         events.extend(release);
@@ -379,7 +372,7 @@ impl Cluster {
             if let Some(live) = self.tables.jobs.live_mut(id) {
                 live.faults_mut().is_node_down = true;
             }
-            let why = format!("{}: {why}", self.tables.nodes().node_name(node));
+            let why = format!("{}: {why}", self.tables.node_name(node));
             self.stop_job(now, id, StopReason::Error, why, out);
         }
     }
@@ -389,8 +382,8 @@ impl Cluster {
         self.held_launches.release_launches_of_continued_jobs(&mut self.tables.effects(out));
         while let Some((id, attempt)) = self.held_launches.pop_withdrawn() {
             let (subtask, _) = attempt;
-            let outcome = outcome_of_stop_before_start(self.tables.jobs(), id, attempt);
-            if self.tables.jobs().kind(id) == Some(JobKind::Array) {
+            let outcome = outcome_of_stop_before_start(&self.tables, id, attempt);
+            if self.tables.job_kind(id) == Some(JobKind::Array) {
                 // The epilog of any other job gets the job's status.
                 end::record_status_for_epilogs(&mut self.tables, id, subtask, Outcome::Signalled(SIGTERM));
             }

@@ -21,7 +21,7 @@ pub(crate) fn suspend_occupancies(tables: &mut Tables, node: NodeId) {
 fn keep_free_part(tables: &mut Tables, key: OccupancyKey) {
     let (node, _) = key;
     let Some(live) = tables.occupancies.get_mut(key) else { return };
-    let Some(live_node) = tables.nodes.require_live_mut(node) else { return };
+    let live_node = &mut tables.nodes[node];
     let pool = &mut live_node.cores;
     let listed = &live.description;
     let mut cores = pool.cores_with_cpus(&listed.cpus);
@@ -53,7 +53,7 @@ pub(super) fn keep_for_due_epilogs(tables: &mut Tables, node: NodeId) {
 fn end_outdated_occupancies(tables: &mut Tables, listed: &[OccupancyKey]) {
     for &key in listed {
         let Some(live) = tables.occupancies.get(key) else { continue };
-        let is_same_job = tables.jobs().job_by_uuid(live.description.uuid) == Some(live.description.job);
+        let is_same_job = tables.job_by_uuid(live.description.uuid) == Some(live.description.job);
         if !is_same_job || tables.occupancies.has_successor(live.occupant(), key) {
             tables.occupancies.mark_left(key);
         }
@@ -82,7 +82,7 @@ fn occupy_held_parts(tables: &mut Tables, node: NodeId, before_prolog: &[RunId])
         {
             tables.occupancies.mark_left(key);
         }
-        let Some(live_node) = tables.nodes.require_live(node) else { return };
+        let live_node = &tables.nodes[node];
         let has_starter = live_node.starter_jobs.contains(&occupant.job);
         // The starter of an earlier run may still be there.
         let had_occupancy =
@@ -123,8 +123,8 @@ impl Cluster {
         }
         for occupant in occupants {
             let id = occupant.job;
-            if self.tables.nodes().node_of_earlier_epilog(id).is_some()
-                && let Some(view) = self.tables.jobs().get(id)
+            if self.tables.node_of_earlier_epilog(id).is_some()
+                && let Some(view) = self.tables.job(id)
                 && view.status().is_none()
             {
                 self.hold_back_if_waiting(id);

@@ -13,52 +13,50 @@ mod tests;
 pub(crate) use launches::HeldLaunches;
 pub(crate) use table::OccupancyTable;
 
-use crate::cluster::{Allocations, Cluster, ClusterAction, JobId, NodeId, Nodes, RunId};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
 use dc_model::{SubtaskId, Tick};
 
-impl Nodes<'_> {
+impl Tables {
     /// The tasks of a job, or the job itself, whose epilogs are due or running, each with its node.
-    pub fn completing_nodes(self, id: JobId) -> impl Iterator<Item = (Option<u32>, NodeId)> {
-        let left = self.tables.occupancies.of_job(id).filter(|(_, live)| live.has_left);
+    pub fn completing_nodes(&self, id: JobId) -> impl Iterator<Item = (Option<u32>, NodeId)> {
+        let left = self.occupancies.of_job(id).filter(|(_, live)| live.has_left);
         left.map(|((node, _), live)| (live.occupant().task, node))
     }
 
     /// A node on which the epilog of a requeued script is yet to end. Until then the script gets no nodes.
-    pub(crate) fn node_of_earlier_epilog(self, id: JobId) -> Option<NodeId> {
+    pub(crate) fn node_of_earlier_epilog(&self, id: JobId) -> Option<NodeId> {
         let (_, node) = self.completing_nodes(id).find(|(task, _)| task.is_none())?;
-        let allocation = self.tables.allocations().own(id)?;
-        let is_waiting = allocation.pools().is_empty() && !self.tables.jobs().is_job_running(id);
+        let allocation = self.own_allocation(id)?;
+        let is_waiting = allocation.pools().is_empty() && !self.is_job_running(id);
         if is_waiting { Some(node) } else { None }
     }
 
     /// The jobs whose epilogs are due or running on a node.
-    pub(crate) fn completing_jobs(self, node: NodeId) -> impl Iterator<Item = JobId> {
-        let left = self.tables.occupancies.on_node(node).filter(|(_, live)| live.has_left);
+    pub(crate) fn completing_jobs(&self, node: NodeId) -> impl Iterator<Item = JobId> {
+        let left = self.occupancies.on_node(node).filter(|(_, live)| live.has_left);
         left.map(|(_, live)| live.occupant().job)
     }
 
     /// Whether no job has cores of a node, and no epilog is due there.
     #[must_use]
-    pub fn is_node_idle(self, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.live(node) else { return false };
-        live.jobs.is_empty() && self.tables.occupancies.on_node(node).next().is_none()
+    pub fn is_node_idle(&self, node: NodeId) -> bool {
+        let Some(live) = self.nodes.live(node) else { return false };
+        live.jobs.is_empty() && self.occupancies.on_node(node).next().is_none()
     }
 
     /// Whether the job has an occupancy of the node, so that the node's hooks may ask about it.
     #[must_use]
-    pub fn occupies_node(self, id: JobId, node: NodeId) -> bool {
-        self.tables.occupancies.of_job(id).any(|((occupied, _), _)| occupied == node)
+    pub fn occupies_node(&self, id: JobId, node: NodeId) -> bool {
+        self.occupancies.of_job(id).any(|((occupied, _), _)| occupied == node)
     }
-}
 
-impl Allocations<'_> {
     /// The occupant for which a job's subtask runs.
-    fn occupant_of(self, id: JobId, subtask: SubtaskId) -> RunId {
-        let Some(view) = self.tables.jobs().require(id) else { return RunId::of_job(id) };
+    fn occupant_of(&self, id: JobId, subtask: SubtaskId) -> RunId {
+        let view = self.view_of(id);
         let request = view.resource_request();
-        match self.tables.jobs().allocation_of(id) {
-            Some(outer) if self.tables.allocations.has_own(outer) => RunId::of_job(outer),
+        match self.allocation_of(id) {
+            Some(outer) if self.allocations.has_own(outer) => RunId::of_job(outer),
             Some(outer) => RunId::new(outer, request.parent_task()),
             None => {
                 let Some(job) = view.job() else { return RunId::of_job(id) };

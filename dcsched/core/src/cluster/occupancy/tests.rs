@@ -62,7 +62,7 @@ fn a_restarted_scheduler_keeps_the_core_until_the_epilog_ends() {
     let node = world.add_node_with_hooks(vec![(occupancy.clone(), state(OccupancyPhase::Epilog, ""))]);
     world.wait(SECOND);
     assert!(!world.take_occupancy_orders().iter().any(|it| matches!(it, OccupancyOrder::Begin(_))));
-    assert!(!world.cluster.nodes().is_node_idle(node));
+    assert!(!world.cluster.tables().is_node_idle(node));
     world.report_phase(node, occupancy.number, state(OccupancyPhase::Done, ""));
     world.wait(SECOND);
     let orders = world.take_occupancy_orders();

@@ -113,14 +113,14 @@ impl PowerRules {
 
 impl PowerSaving {
     fn provider_of(&self, tables: &Tables, node: NodeId) -> Option<usize> {
-        self.provider_of.get(tables.nodes().node_name(node)).copied()
+        self.provider_of.get(tables.node_name(node)).copied()
     }
 
     /// Makes the nodes known that have never registered, and repeats the commands that may not have run.
     pub(crate) fn recover_power_saving(&mut self, effects: &mut Effects<'_>) {
         for (name, provider) in self.provider_of.clone() {
             let Some(size) = self.providers[provider].size.clone() else { continue };
-            let node = match effects.nodes().node_by_name(&name) {
+            let node = match effects.node_by_name(&name) {
                 Some(node) => node,
                 None => {
                     let node = effects.durable.last_node.next();
@@ -129,7 +129,7 @@ impl PowerSaving {
                     node
                 }
             };
-            let Some(known) = effects.nodes().require_record(node) else { continue };
+            let known = &effects.durable.nodes[&node];
             if known.state_dir_id.is_none() && !known.is_up && known.size.as_ref() != Some(&size) {
                 effects.commit(ClusterRecord::NodeSized { node, size });
             }
@@ -168,7 +168,7 @@ impl PowerSaving {
     }
 
     pub(crate) fn nodes_with_providers(&self, tables: &Tables) -> Vec<NodeId> {
-        self.provider_of.keys().filter_map(|name| tables.nodes().node_by_name(name)).collect()
+        self.provider_of.keys().filter_map(|name| tables.node_by_name(name)).collect()
     }
 
     /// Starts or stops a node if that is due. `is_wanted` says whether a waiting job needs it.
@@ -193,7 +193,7 @@ impl PowerSaving {
         }
         let facts = PowerFacts {
             elapsed_ns: now.saturating_sub(timer.since),
-            is_running: tables.nodes().is_node_ready(node) && !tables.nodes().is_node_silent(now, node),
+            is_running: tables.is_node_ready(node) && !tables.is_node_silent(now, node),
             is_wanted,
         };
         let Some((next, commands)) = self.providers[provider].transition(state, facts) else {
@@ -210,7 +210,7 @@ impl PowerSaving {
         mut planned: BTreeMap<JobId, BTreeSet<NodeId>>,
     ) {
         for nodes in planned.values_mut() {
-            nodes.retain(|node| !tables.nodes().is_node_usable(*node));
+            nodes.retain(|node| !tables.is_node_usable(*node));
         }
         planned.retain(|_, nodes| !nodes.is_empty());
         self.awaited = planned;
@@ -236,7 +236,7 @@ impl PowerSaving {
         } else {
             return Ok(());
         };
-        Err(format!("{} {why}", tables.nodes().node_name(node)).into())
+        Err(format!("{} {why}", tables.node_name(node)).into())
     }
 
     pub(crate) fn on_power_order(&mut self, tables: &Tables, node: NodeId, is_on: bool) -> Vec<Request> {
@@ -263,8 +263,7 @@ impl PowerSaving {
     ) -> Vec<Request> {
         let mut requests = Vec::new();
         if commands.contains(&ProviderCommand::StartFailed)
-            && let Some(record) = tables.nodes().require_record(node)
-            && record.drain_reason.is_none()
+            && tables.durable.nodes[&node].drain_reason.is_none()
         {
             let PowerRules { name, start_timeout_ns, .. } = &self.providers[provider];
             let timeout = display_duration(*start_timeout_ns);
@@ -288,14 +287,14 @@ impl PowerSaving {
         let state = match tables.durable.control.power_of(node) {
             PowerState::On => return None,
             PowerState::Stopping => "is being stopped",
-            _ if tables.nodes().is_node_ready(node) => return None,
+            _ if tables.is_node_ready(node) => return None,
             PowerState::Off => "is off until a job needs it",
             PowerState::Starting => "is being started",
         };
         let PowerRules { name, size, .. } = &self.providers[self.provider_of(tables, node)?];
         let cpus = |size: &NodeSize| size.cores * size.threads_per_core.max(1);
         let mut text = format!("{state} (provider {name})");
-        if let Some(found) = tables.nodes().node_size(node).map(cpus)
+        if let Some(found) = tables.node_size(node).map(cpus)
             && let Some(declared) = size.as_ref().map(cpus)
             && found < declared
         {
@@ -306,8 +305,7 @@ impl PowerSaving {
 
     /// The pending reason of a job for which nodes are being started.
     pub(crate) fn awaited_nodes_text(&self, tables: &Tables, id: JobId) -> Option<String> {
-        let mut names: Vec<_> =
-            self.awaited.get(&id)?.iter().map(|node| tables.nodes().node_name(*node)).collect();
+        let mut names: Vec<_> = self.awaited.get(&id)?.iter().map(|node| tables.node_name(*node)).collect();
         names.sort_by_key(|name| hostlist::natural_sort_key(name));
         Some(format!("waits for nodes that are being started: {}", hostlist::compress(names)))
     }
@@ -315,18 +313,17 @@ impl PowerSaving {
 
 /// Whether a node has jobs, or files of jobs that have not ended.
 fn is_needed_by_jobs(tables: &Tables, node: NodeId) -> bool {
-    if !tables.nodes().is_node_empty(node) || tables.nodes.is_unreported(node) {
+    if !tables.is_node_empty(node) || tables.nodes.is_unreported(node) {
         return true;
     }
     let Some(live) = tables.nodes.live(node) else { return false };
     for &id in &live.starter_jobs {
         // Scripts write their output to files. Other jobs leave output and results with their starters.
-        if !tables.jobs().is_script(id) {
+        if !tables.is_script(id) {
             return true;
         }
-        if let Some(script) = tables.jobs.require_live(id)
-            && script.has_checkpoints
-        {
+        let script = &tables.jobs[id].live;
+        if script.has_checkpoints {
             return true;
         }
     }
@@ -338,14 +335,13 @@ fn must_stay_on(tables: &Tables, node: NodeId) -> bool {
     if is_needed_by_jobs(tables, node) {
         return true;
     }
-    if let Some(record) = tables.nodes().require_record(node)
-        && let Some(reason) = &record.drain_reason
+    let record = &tables.durable.nodes[&node];
+    if let Some(reason) = &record.drain_reason
         && !reason.starts_with(START_FAILURE_PREFIX)
     {
         return true;
     }
-    tables.durable.control.has_reboot_begun(node)
-        || tables.nodes().is_in_maintenance(node, tables.queue_index.now())
+    tables.durable.control.has_reboot_begun(node) || tables.is_in_maintenance(node, tables.queue_index.now())
 }
 
 fn record_power_state(effects: &mut Effects<'_>, node: NodeId, state: PowerState) {

@@ -54,7 +54,7 @@ impl PowerSaving {
     ) -> BTreeMap<JobId, BTreeSet<NodeId>> {
         let mut planned = BTreeMap::new();
         let has_choice =
-            |node: &NodeId| self.provider_of(tables, *node).is_some() && tables.nodes().is_node_empty(*node);
+            |node: &NodeId| self.provider_of(tables, *node).is_some() && tables.is_node_empty(*node);
         if tables.queue_index.heads().is_empty() || !tables.durable.nodes.keys().any(has_choice) {
             return planned;
         }
@@ -67,7 +67,7 @@ impl PowerSaving {
                 break;
             }
             // A rule that blocks one job mostly blocks its whole subqueue, which must not use up the plan.
-            let rule = tables.rules().blocking_rule(key.id);
+            let rule = tables.blocking_rule(key.id);
             let is_open = index.calendar().queue_opens_at(index.subqueue(key.subqueue).queue, now) <= now;
             if is_open
                 && rule.is_none()
@@ -77,7 +77,7 @@ impl PowerSaving {
             {
                 planned.insert(key.id, nodes);
             }
-            if is_open && (rule.is_none() || tables.queues().needs_gpus(key.id)) {
+            if is_open && (rule.is_none() || tables.needs_gpus(key.id)) {
                 walk.continue_subqueue(tables, key);
             }
         }
@@ -86,16 +86,16 @@ impl PowerSaving {
 }
 
 fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
-    let request = &tables.durable.jobs.get(&id)?.resource_request;
+    let request = &tables.jobs.get(id)?.resource_request;
     let live = tables.jobs.live(id)?;
-    let mut shape = tables.placement().shape_demand(id);
+    let mut shape = tables.shape_demand(id);
     if let Some(shape) = &mut shape {
         shape.request.prefers_most_nodes = false;
     }
     if request.own_allocation.is_some() {
         return Some(NodeDemand { shape: shape?, count: 1, is_divisible: false, runs: 1 });
     }
-    let spec = tables.jobs().spec_of(id)?;
+    let spec = tables.spec_of(id)?;
     let need = match &live.job {
         Some(job) => job.max_need(),
         None => MaxSubtaskNeed::from_needs(&spec.needs),
@@ -115,7 +115,7 @@ fn node_demand(tables: &Tables, id: JobId) -> Option<NodeDemand> {
     let cores = need.cores.max(1);
     let is_gang = spec.is_gang();
     let of_ranks = ShapeRequest {
-        nodes_min: tables.placement().nodes_needed(id),
+        nodes_min: tables.nodes_needed(id),
         nodes_max: if is_gang && !spec.may_span_nodes() { 1 } else { nodes.nodes_max },
         tasks: if is_gang { spec.options.ranks } else { u32::try_from(waiting).unwrap_or(u32::MAX) },
         tasks_per_node: nodes.ranks_per_node,
@@ -139,11 +139,10 @@ fn whole_node(size: &NodeSize) -> ResourceAmount {
 
 impl<'a> NodePlan<'a> {
     fn new(tables: &'a Tables, power: &'a PowerSaving, now: Tick) -> Self {
-        let nodes = tables.nodes();
         let policy = tables.queue_index.policy();
         let mut rooms = VecDeque::new();
         for free in tables.nodes.free().iter() {
-            let Some(live) = tables.nodes.require_live(free.node) else { continue };
+            let live = &tables.nodes[free.node];
             let pool = &live.cores;
             let room = ResourceAmount::from_devices(
                 pool.free_count(),
@@ -154,17 +153,17 @@ impl<'a> NodePlan<'a> {
         }
         let mut away = Vec::new();
         for (&node, &state) in &tables.durable.control.power {
-            if !nodes.will_node_return(node) || nodes.is_node_usable(node) {
+            if !tables.will_node_return(node) || tables.is_node_usable(node) {
                 continue;
             }
-            let Some(size) = nodes.node_size(node) else { continue };
+            let Some(size) = tables.node_size(node) else { continue };
             let delay = match state {
                 PowerState::Starting => 0,
                 PowerState::Off => 1,
                 PowerState::Stopping | PowerState::On => 2,
             };
-            let tier = NodeTier::new(policy.node_weights.of(nodes.node_name(node)), size);
-            away.push((delay, tier, NameKey::new(nodes.node_name(node)), node, size));
+            let tier = NodeTier::new(policy.node_weights.of(tables.node_name(node)), size);
+            away.push((delay, tier, NameKey::new(tables.node_name(node)), node, size));
         }
         away.sort_unstable();
         for (.., node, size) in away {
@@ -204,8 +203,8 @@ impl<'a> NodePlan<'a> {
     /// What the site's limits leave to a job.
     fn limits_left(&self, key: PriorityKey) -> HeldAmounts {
         let index = &self.tables.queue_index;
-        let own = self.tables.queues().held_by_itself(key.id);
-        let is_array = self.tables.jobs().kind(key.id) == Some(crate::cluster::JobKind::Array);
+        let own = self.tables.held_by_itself(key.id);
+        let is_array = self.tables.job_kind(key.id) == Some(crate::cluster::JobKind::Array);
         let mut left = HeldAmounts::UNLIMITED;
         for (limit, resource) in index.subqueue(key.subqueue).held_limits() {
             let planned = match limit.group {
@@ -221,23 +220,22 @@ impl<'a> NodePlan<'a> {
 
     fn may_use(&self, key: PriorityKey, node: NodeId) -> bool {
         let tables = self.tables;
-        let rules = tables.rules();
         let id = key.id;
-        if !rules.subqueue_has_node(tables.queue_index.subqueue(key.subqueue), node) {
+        if !tables.subqueue_has_node(tables.queue_index.subqueue(key.subqueue), node) {
             return false;
         }
-        let Some(request) = tables.jobs().node_request_of(id) else { return false };
-        if !request.allows_node(tables.nodes().node_name(node)) {
+        let Some(request) = tables.node_request_of(id) else { return false };
+        if !request.allows_node(tables.node_name(node)) {
             return false;
         }
-        if let Some(held) = tables.jobs().allocation_cpus(id)
+        if let Some(held) = tables.allocation_cpus(id)
             && held.contains_key(&node)
         {
             return false;
         }
-        rules.meets_constraint(id, node)
-            && !tables.nodes().has_node_refused(node, id)
-            && rules.blocking_maintenance(id, node).is_none()
+        tables.meets_constraint(id, node)
+            && !tables.has_node_refused(node, id)
+            && tables.blocking_maintenance(id, node).is_none()
             && self.has_waited_for(id, node)
     }
 
@@ -248,18 +246,18 @@ impl<'a> NodePlan<'a> {
             return true;
         }
         let wait_ns = self.power.providers[provider].wait_ns;
-        self.tables.queues().eligible_since(id).saturating_add(wait_ns) <= self.now
+        self.tables.eligible_since(id).saturating_add(wait_ns) <= self.now
     }
 
     /// What is left for a job of the node at this place in `rooms`.
     fn offer(&mut self, key: PriorityKey, demand: &ShapeDemand, at: usize) -> Option<NodeOffer> {
         self.scans += 1;
         let (node, room) = &self.rooms[at];
-        let whole = demand.offer_without_devices(*node, self.tables.nodes().node_size(*node)?);
+        let whole = demand.offer_without_devices(*node, self.tables.node_size(*node)?);
         let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).fit_count(room);
         let offer = demand.reduced_offer(whole, (room.cores, room.mem_bytes), fit_count);
-        if let Some(other) = self.tables.nodes().sole_job_on(*node)
-            && self.tables.jobs().is_exclusive(other)
+        if let Some(other) = self.tables.sole_job_on(*node)
+            && self.tables.is_exclusive(other)
         {
             return None;
         }
@@ -278,7 +276,7 @@ impl<'a> NodePlan<'a> {
         for at in 0..self.rooms.len() {
             offers.extend(self.offer(key, demand, at));
             if offers.len() >= enough || at + 1 == self.rooms.len() {
-                self.tables.placement().mark_required_offers(demand, &mut offers);
+                self.tables.mark_required_offers(demand, &mut offers);
                 if let Some(shape) = choose_shape(demand, &offers, limits) {
                     return Some(shape);
                 }
@@ -305,7 +303,7 @@ impl<'a> NodePlan<'a> {
                 left = allowed.min(left.into()) as u32;
             }
         }
-        let Some(live) = self.tables.jobs.require_live(key.id) else { return Vec::new() };
+        let live = &self.tables.jobs[key.id].live;
         let held = live.node_shares.node_count();
         let nodes_max =
             if request.nodes_max == 0 { u32::MAX } else { request.nodes_max.saturating_sub(held) };
@@ -346,21 +344,20 @@ impl<'a> NodePlan<'a> {
         limits: &ShapeLimits<'_>,
     ) -> Option<BTreeSet<NodeId>> {
         self.reservations_left = self.reservations_left.checked_sub(1)?;
-        let nodes = self.tables.nodes();
         let mut up = Vec::new();
         let mut away = Vec::new();
         for &node in self.tables.durable.nodes.keys() {
-            if nodes.is_node_usable(node) {
+            if self.tables.is_node_usable(node) {
                 up.push(node);
-            } else if nodes.will_node_return(node) {
+            } else if self.tables.will_node_return(node) {
                 away.push(node);
             }
         }
-        up.sort_by_key(|node| nodes.is_node_empty(*node));
+        up.sort_by_key(|node| self.tables.is_node_empty(*node));
         away.sort_by_key(|node| self.tables.durable.control.power_of(*node) != PowerState::Starting);
         let mut whole_nodes = VecDeque::new();
         for node in up.into_iter().chain(away) {
-            if let Some(size) = nodes.node_size(node) {
+            if let Some(size) = self.tables.node_size(node) {
                 whole_nodes.push_back((node, whole_node(size)));
             }
         }

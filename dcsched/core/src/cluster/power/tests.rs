@@ -38,7 +38,7 @@ fn nodes_are_started_for_waiting_jobs_and_stopped_when_idle() {
     let mut world = with_provider(Vec::new(), 0);
     world.pass_seconds(30, &[]);
     assert_eq!(
-        (world.take_commands(), world.cluster.nodes().shown_node_state(NodeId(1))),
+        (world.take_commands(), world.cluster.tables().shown_node_state(NodeId(1))),
         (vec![], Some(NodeState::OnDemand))
     );
     let job = world.submit(1, &[1, 1]);
@@ -59,7 +59,7 @@ fn nodes_are_started_for_waiting_jobs_and_stopped_when_idle() {
     world.pass_seconds(30, &nodes);
     assert_eq!((world.nodes_of(job), world.take_commands()), (vec![NodeId(1), NodeId(2)], vec![]));
     (0..2).for_each(|subtask| world.end_attempt(job, subtask, Outcome::Exited(0)));
-    let uuid = world.cluster.jobs().get(job).unwrap().uuid();
+    let uuid = world.cluster.tables().job(job).unwrap().uuid();
     nodes
         .into_iter()
         .for_each(|node| world.step(ClusterEvent::StarterClosed { node, job: uuid, asked: true }));
@@ -88,7 +88,7 @@ fn node_that_does_not_come_is_drained_and_replaced() {
     ];
     assert_eq!(world.take_commands(), commands.map(|(command, node)| (command, vec![node])));
     assert!(
-        world.cluster.nodes().get(NodeId(1)).unwrap().drain_reason().unwrap().starts_with("start failed: ")
+        world.cluster.tables().node(NodeId(1)).unwrap().drain_reason().unwrap().starts_with("start failed: ")
     );
 }
 

@@ -10,7 +10,7 @@ use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::site_policy::PreemptionClass;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{ClusterAction, Effects, JobId, NodeId, Placement, Tables, Target};
+use crate::cluster::{ClusterAction, Effects, JobId, NodeId, Tables, Target};
 use dc_job::job::RunningAttempt;
 use dc_model::cluster::MoveCause;
 use dc_model::{Attempt, Outcome, SubtaskId, Tick};
@@ -127,9 +127,9 @@ impl PreemptionState {
     pub(crate) fn is_claim_pending(&self, tables: &Tables, claim: &PreemptionClaim) -> bool {
         let is_there =
             |victim: &PreemptionVictim| victim.nodes.iter().any(|node| claim.claimed.contains_key(node));
-        claim.claimed.keys().all(|node| tables.nodes().is_node_usable(*node))
+        claim.claimed.keys().all(|node| tables.is_node_usable(*node))
             && (self.victims.values().any(is_there)
-                || claim.claimed.keys().any(|node| tables.nodes().completing_jobs(*node).next().is_some()))
+                || claim.claimed.keys().any(|node| tables.completing_jobs(*node).next().is_some()))
     }
 
     /// Makes a job or a subtask a victim, and asks it to checkpoint. Work that is a victim already keeps its request,
@@ -149,7 +149,7 @@ impl PreemptionState {
         }
         let now = effects.queue_index.now();
         let grace_ns = grace_end.saturating_sub(now);
-        let attempts = effects.allocations().victim_attempts(key);
+        let attempts = effects.victim_attempts(key);
         let mut victim = PreemptionVictim {
             cause,
             stage: VictimStage::Checkpointing,
@@ -165,14 +165,14 @@ impl PreemptionState {
         {
             victim.attempt = Some(running.attempt);
         }
-        if effects.jobs().is_being_stopped(key.job) {
+        if effects.is_being_stopped(key.job) {
             victim.stage = VictimStage::Stopping;
             victim.grace_end = now.saturating_add(grace_ns.max(SIGKILL_DELAY_NS));
         } else if grace_ns > 0 {
             for (job, running) in &attempts {
                 // The checkpoints of other steps would not be used; the request gives them the grace period for their
                 // own files.
-                if *job == key.job || effects.jobs().continues_from_checkpoints(*job) {
+                if *job == key.job || effects.continues_from_checkpoints(*job) {
                     victim.unanswered.insert((*job, running.subtask), running.attempt);
                 }
             }
@@ -193,9 +193,9 @@ impl PreemptionState {
         attempt: Attempt,
         has_checkpoint: bool,
     ) {
-        let outer = effects.jobs().allocation_of(job).unwrap_or(job);
+        let outer = effects.allocation_of(job).unwrap_or(job);
         let mut keys = vec![Target::subtask(job, subtask), Target::whole(outer)];
-        if let Some((array, Some(task))) = effects.jobs().script_of(job, None) {
+        if let Some((array, Some(task))) = effects.script_of(job, None) {
             keys.push(Target::subtask(array, task));
         }
         for key in keys {
@@ -227,21 +227,21 @@ impl PreemptionState {
     }
 }
 
-impl Placement<'_> {
+impl Tables {
     /// The free resources of a node that the preemption claims of other jobs leave to this job; `None` if there are no
     /// such claims. Where two jobs claim the same node, the older claim goes first, but only with what it has claimed.
-    pub(crate) fn unclaimed_node_resources(self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
-        if self.tables.pass.is_withdrawn(id, node) {
+    pub(crate) fn unclaimed_node_resources(&self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
+        if self.pass.is_withdrawn(id, node) {
             return Some(ResourceAmount::default());
         }
         let applies =
             |claim: &&PreemptionClaim| claim.claimed.contains_key(&node) && !self.overrides_claim(claim);
-        let claims = self.tables.pass.claims().iter().filter(applies);
+        let claims = self.pass.claims().iter().filter(applies);
         let mut there = claims.map(|claim| (claim.priority_key.id, &claim.claimed[&node]));
         if there.clone().all(|(by, _)| by == id) {
             return None;
         }
-        let pool = &self.tables.nodes.live(node)?.cores;
+        let pool = &self.nodes.live(node)?.cores;
         let mut left =
             ResourceAmount::from_devices(pool.free_count(), pool.memory_free_bytes(), &pool.device_pool.free);
         while let Some((by, claimed)) = there.next() {
@@ -261,28 +261,28 @@ impl Placement<'_> {
 
     /// Whether the job being scheduled would preempt the owner of this preemption claim as soon as that had started. It
     /// takes the claimed cores instead, so that no victim stops for a job that never runs.
-    fn overrides_claim(self, claim: &PreemptionClaim) -> bool {
-        let Some(eligibility) = self.tables.pass.eligibility() else { return false };
-        let index = &self.tables.queue_index;
+    fn overrides_claim(&self, claim: &PreemptionClaim) -> bool {
+        let Some(eligibility) = self.pass.eligibility() else { return false };
+        let index = &self.queue_index;
         let own = index.subqueue(eligibility.priority_key.subqueue).preemption_class();
         let other = index.subqueue(claim.priority_key.subqueue).preemption_class();
         index.site().preempts(own, other)
             && index.site().preempt_after_ns(other) == 0
-            && self.tables.pass.claim_of(eligibility.priority_key.id).is_none()
+            && self.pass.claim_of(eligibility.priority_key.id).is_none()
     }
 
-    pub(crate) fn overrides_claim_on(self, node: NodeId) -> bool {
-        let claims = self.tables.pass.claims();
+    pub(crate) fn overrides_claim_on(&self, node: NodeId) -> bool {
+        let claims = self.pass.claims();
         claims.iter().any(|claim| claim.claimed.contains_key(&node) && self.overrides_claim(claim))
     }
 
     /// The number of cores that a preempting job already has on each node where it has claimed cores.
-    pub(crate) fn cores_on_claimed_nodes(self, id: JobId) -> Vec<(NodeId, u32)> {
+    pub(crate) fn cores_on_claimed_nodes(&self, id: JobId) -> Vec<(NodeId, u32)> {
         let mut counts = Vec::new();
-        let Some(claim) = self.tables.pass.claim_of(id) else { return counts };
+        let Some(claim) = self.pass.claim_of(id) else { return counts };
         for &node in claim.claimed.keys() {
-            let of_job = self.tables.jobs().cores_on(id, node);
-            let of_allocation = self.tables.allocations().allocation_cores_on(id, node);
+            let of_job = self.cores_on(id, node);
+            let of_allocation = self.allocation_cores_on(id, node);
             counts.push((node, of_job.max(of_allocation)));
         }
         counts
@@ -292,9 +292,8 @@ impl Placement<'_> {
 /// Drops the preemption claims on a node that the job being scheduled overrides. Their jobs search for victims
 /// again.
 pub(crate) fn override_preemption_claims(tables: &mut Tables, node: NodeId) {
-    let is_lost = |claim: &&PreemptionClaim| {
-        claim.claimed.contains_key(&node) && tables.placement().overrides_claim(claim)
-    };
+    let is_lost =
+        |claim: &&PreemptionClaim| claim.claimed.contains_key(&node) && tables.overrides_claim(claim);
     let lost: Vec<_> =
         tables.pass.claims().iter().filter(is_lost).map(|claim| claim.priority_key.id).collect();
     tables.pass.override_claims(&lost);
@@ -303,7 +302,7 @@ pub(crate) fn override_preemption_claims(tables: &mut Tables, node: NodeId) {
 /// Reduces a job's preemption claim by the cores that it has got since. `had` holds its earlier core count on each
 /// claimed node.
 pub(crate) fn reduce_preemption_claim(tables: &mut Tables, id: JobId, had: &[(NodeId, u32)]) {
-    let has = tables.placement().cores_on_claimed_nodes(id);
+    let has = tables.cores_on_claimed_nodes(id);
     let Some(claim) = tables.pass.claim_of_mut(id) else {
         return;
     };
@@ -325,13 +324,13 @@ fn checkpoint_requests(
     let now = tables.queue_index.now();
     let mut orders = Vec::new();
     for (id, RunningAttempt { subtask, attempt, placement, .. }) in attempts {
-        let Some(entry) = tables.jobs().require_entry(id) else { continue };
-        let Some(live) = tables.jobs.require_live(id) else { continue };
+        let entry = &tables.jobs[id];
+        let live = &tables.jobs[id].live;
         let mut within_ns = within_ns;
         if let Some(due) = live.time_limit_deadline {
             within_ns = within_ns.min(due.saturating_sub(now));
         }
-        let outer = tables.jobs().allocation_of(id).unwrap_or(id);
+        let outer = tables.allocation_of(id).unwrap_or(id);
         if let Some(allocation) = tables.durable.allocations.get(&outer)
             && let Some(due) = allocation.time_limit_deadline()
         {
@@ -351,14 +350,14 @@ pub(crate) fn revoke_preempt_grace(
     may_be_moving: bool,
     out: &mut Vec<ClusterAction>,
 ) {
-    if tables.queue_index.has_preemption() && tables.queues().preempt_grace_ns(key.job) > 0 || may_be_moving {
-        out.extend(checkpoint_requests(tables, tables.allocations().victim_attempts(key), 0));
+    if tables.queue_index.has_preemption() && tables.preempt_grace_ns(key.job) > 0 || may_be_moving {
+        out.extend(checkpoint_requests(tables, tables.victim_attempts(key), 0));
     }
 }
 
 /// Whether a rank of an MPI job has succeeded while others still run. They keep their grace period.
 pub(crate) fn do_other_ranks_save(tables: &Tables, id: JobId, subtask: SubtaskId, outcome: Outcome) -> bool {
-    let Some(job) = tables.jobs().decoded_job(id) else { return false };
+    let Some(job) = tables.decoded_job(id) else { return false };
     let is_other = |running: &RunningAttempt| {
         running.subtask != subtask && job.accepts_reports_of(running.subtask, running.attempt)
     };

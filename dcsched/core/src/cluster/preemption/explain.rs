@@ -48,7 +48,7 @@ impl PreemptionState {
 
     /// Describes past, current and possible preemptions of a job, in several lines.
     pub(crate) fn explain_preemption(&self, tables: &Tables, id: JobId) -> String {
-        let Some(view) = tables.jobs().get(id) else { return String::new() };
+        let Some(view) = tables.job(id) else { return String::new() };
         let mut lines = Vec::new();
         lines.extend(self.victims_text(id, &[VictimStage::Checkpointing], "asked to save"));
         lines.extend(self.victims_text(id, &[VictimStage::Stopping, VictimStage::Killing], "being stopped"));
@@ -56,7 +56,7 @@ impl PreemptionState {
         if cores > 0 {
             lines.extend(self.preemption_wait_text(tables, id));
         }
-        if tables.jobs().is_barred_from_preempting(id) && view.ended_at().is_none() {
+        if tables.is_barred_from_preempting(id) && view.ended_at().is_none() {
             lines.push("it has failed to start after a preemption, and preempts nothing more".to_owned());
         }
         let past = view.preemptions();
@@ -120,15 +120,14 @@ fn possible_preemption_text(tables: &Tables, id: JobId) -> Option<String> {
     if preemptors.is_empty() || !index.jobs_with_cores().contains(&id) {
         return None;
     }
-    let jobs = tables.jobs();
-    let steps = tables.allocations().running_steps(Target::whole(id));
+    let steps = tables.running_steps(Target::whole(id));
     let is_asking =
         |id: &JobId| unsaved_work::checkpoint_progress(tables, Target::whole(*id)).polls_for_checkpoints;
-    let saves = if jobs.is_rerun_forbidden(id) {
+    let saves = if tables.is_rerun_forbidden(id) {
         "it would not run again (--no-requeue)"
-    } else if jobs.protects_files(id) {
+    } else if tables.protects_files(id) {
         "it would not run again if it has written files (--restarts)"
-    } else if steps.iter().any(|step| !jobs.continues_from_checkpoints(*step)) {
+    } else if steps.iter().any(|step| !tables.continues_from_checkpoints(*step)) {
         "some of its steps would begin anew"
     } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {
         "it saves on request"

@@ -3,7 +3,7 @@
 
 use crate::cluster::preemption::claims::PreemptionState;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::{ClusterAction, Effects, JobId, Jobs, Tables};
+use crate::cluster::{ClusterAction, Effects, JobId, Tables};
 use dc_model::cluster::ClusterRecord;
 use dc_model::stored::StoredFormat;
 use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
@@ -40,9 +40,9 @@ pub(crate) enum PreemptionScope {
 
 impl PreemptionState {
     pub(crate) fn preemption_scope(&mut self, effects: &mut Effects<'_>, id: JobId) -> PreemptionScope {
-        let Some(entry) = effects.jobs().require_entry(id) else { return PreemptionScope::Nothing };
-        let Some(live) = effects.jobs.require_live(id) else { return PreemptionScope::Nothing };
-        if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || effects.jobs().is_barred_from_preempting(id) {
+        let entry = &effects.jobs[id];
+        let live = &effects.jobs[id].live;
+        if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || effects.is_barred_from_preempting(id) {
             return PreemptionScope::Nothing;
         }
         match live.start_proven_at {
@@ -61,21 +61,21 @@ impl PreemptionState {
     }
 }
 
-impl Jobs<'_> {
-    fn preemptor_state(self, id: JobId) -> PreemptorState {
-        match self.durable.jobs.get(&id) {
+impl Tables {
+    fn preemptor_state(&self, id: JobId) -> PreemptorState {
+        match self.jobs.get(id) {
             Some(entry) => entry.incidents().preemptor,
             None => PreemptorState::Unused,
         }
     }
 
-    pub(crate) fn is_barred_from_preempting(self, id: JobId) -> bool {
+    pub(crate) fn is_barred_from_preempting(&self, id: JobId) -> bool {
         matches!(self.preemptor_state(id), PreemptorState::Barred { .. })
     }
 
     /// Whether a job has preempted others and then failed to start anywhere. Such a job does not wait for busy nodes to
     /// fail there too.
-    pub(crate) fn has_preempted_in_vain(self, id: JobId) -> bool {
+    pub(crate) fn has_preempted_in_vain(&self, id: JobId) -> bool {
         if !self.is_barred_from_preempting(id) {
             return false;
         }
@@ -103,11 +103,11 @@ pub(crate) fn lift_preemption_bar(
     started: SubtaskId,
     out: &mut Vec<ClusterAction>,
 ) {
-    let PreemptorState::Barred { subtask } = tables.jobs().preemptor_state(id) else { return };
+    let PreemptorState::Barred { subtask } = tables.preemptor_state(id) else { return };
     let is_cleared = match subtask {
         Some(failed) => failed == started,
         // One rank says nothing of the other nodes of an MPI job.
-        None => !tables.jobs().is_decoded_gang(id),
+        None => !tables.is_decoded_gang(id),
     };
     if is_cleared {
         tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
@@ -144,8 +144,8 @@ pub(crate) fn bar_from_preempting(
     subtask: Option<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(view) = tables.jobs().get(id) else { return };
-    if view.ended_at().is_none() && tables.jobs().preemptor_state(id) == PreemptorState::HasPreempted {
+    let Some(view) = tables.job(id) else { return };
+    if view.ended_at().is_none() && tables.preemptor_state(id) == PreemptorState::HasPreempted {
         tables.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
         // Victims that are still checkpointing are spared.
         tables.pass.drop_claim(id);

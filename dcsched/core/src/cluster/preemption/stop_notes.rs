@@ -3,7 +3,7 @@
 //! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, Jobs, Tables};
+use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_job::job::{JobEvent, JobPhase, SubtaskPhase};
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::stored::StoredFormat;
@@ -49,22 +49,22 @@ impl AttemptStopNotes {
     }
 }
 
-impl Jobs<'_> {
-    pub(crate) fn attempt_knows_of_stop(self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+impl Tables {
+    pub(crate) fn attempt_knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
         entry.incidents().stops.is_stop_known(subtask, attempt)
     }
 
     /// Returns the script that a job runs in, or the job itself if it is a script. For an array, also the subtask of
     /// the task where that is known.
     #[must_use]
-    pub fn script_of(self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
-        let request = self.get(id)?.resource_request();
+    pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
+        let request = self.job(id)?.resource_request();
         let task = match &request.step {
             Some(step) => step.task,
             None => request.array_task.or(task),
         };
-        let script = self.get(request.allocation.unwrap_or(id))?;
+        let script = self.job(request.allocation.unwrap_or(id))?;
         if !script.kind().runs_script() {
             return None;
         }
@@ -86,7 +86,7 @@ pub(crate) fn record_stop_known(
     only: Option<SubtaskId>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(view) = tables.jobs().get(id) else { return };
+    let Some(view) = tables.job(id) else { return };
     let Some(job) = view.job() else { return };
     if !view.kind().runs_script() {
         return;
@@ -101,7 +101,7 @@ pub(crate) fn record_stop_known(
         let Some(entry) = entries.get(index) else { continue };
         let subtask = SubtaskId(index as u32);
         let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
-        if may_run && !tables.jobs().attempt_knows_of_stop(id, subtask, entry.attempt) {
+        if may_run && !tables.attempt_knows_of_stop(id, subtask, entry.attempt) {
             notes.push(StopNote::Known { subtask, attempt: entry.attempt });
         }
     }
@@ -119,9 +119,9 @@ pub(crate) fn record_step_denied(
     task: Option<u32>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some((script, subtask)) = tables.jobs().script_of(id, task) else { return };
-    let Some(view) = tables.jobs().require(script) else { return };
-    if view.uid() == uid && tables.jobs().is_being_stopped(script) {
+    let Some((script, subtask)) = tables.script_of(id, task) else { return };
+    let view = tables.view_of(script);
+    if view.uid() == uid && tables.is_being_stopped(script) {
         record_stop_known(tables, script, subtask, out);
     }
 }
@@ -129,11 +129,11 @@ pub(crate) fn record_step_denied(
 /// Records that a step is denied to its script; call before any job is stopped. A step whose client is gone passes
 /// nothing on to its script.
 pub(crate) fn on_step_stopping(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(view) = tables.jobs().get(id) else { return };
+    let Some(view) = tables.job(id) else { return };
     if view.resource_request().allocation.is_none() {
         return;
     }
-    let Some(live) = tables.jobs.require_live(id) else { return };
+    let live = &tables.jobs[id].live;
     let is_abandoned =
         view.subscriber_count() == 0 && live.had_subscriber && !view.resource_request().detached;
     if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
@@ -144,7 +144,7 @@ pub(crate) fn on_step_stopping(tables: &mut Tables, id: JobId, out: &mut Vec<Clu
 /// Records that a stopped or failed step is denied to its script when a client subscribes to it. The client of an
 /// abandoned step may have come back.
 pub(crate) fn on_step_subscribed(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(view) = tables.jobs().get(id) else { return };
+    let Some(view) = tables.job(id) else { return };
     if view.resource_request().allocation.is_none() {
         return;
     }
@@ -162,7 +162,7 @@ pub(crate) fn cancel_tasks(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut notes = Vec::new();
-    if let Some(view) = tables.jobs().get(id)
+    if let Some(view) = tables.job(id)
         && let Some(job) = view.job()
         && view.phase() == JobPhase::Running
     {
@@ -188,7 +188,7 @@ pub(crate) fn record_ended_before_preemption(
     of: Option<(SubtaskId, Attempt)>,
     out: &mut Vec<ClusterAction>,
 ) {
-    let Some(view) = tables.jobs().get(id) else { return };
+    let Some(view) = tables.job(id) else { return };
     if view.preemptions().is_preemption_open(of) {
         let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
         tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);

@@ -36,8 +36,7 @@ impl PreemptibleUnit {
 /// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
 /// one per node share where they share cores.
 pub(super) fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<PreemptibleUnit> {
-    let jobs = tables.jobs();
-    let has_memory_per_core = jobs.is_array_of_subtasks(id);
+    let has_memory_per_core = tables.is_array_of_subtasks(id);
     let whole_share = |node, share_number, cores: Vec<u32>, share_mem_bytes| ReleasableCores {
         job: id,
         node,
@@ -48,11 +47,11 @@ pub(super) fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<Preemp
         cores,
     };
     let mut units = Vec::new();
-    if tables.allocations().uses_allocations(id) {
-        for allocation in tables.allocations().of_job(id) {
+    if tables.uses_allocations(id) {
+        for allocation in tables.allocation_for_job(id) {
             let Some(target) = allocation.target() else { continue };
             if let Some(subtask) = target.subtask
-                && jobs.decoded_job(id).and_then(|job| job.running(subtask)).is_none()
+                && tables.decoded_job(id).and_then(|job| job.running(subtask)).is_none()
             {
                 continue;
             }
@@ -82,7 +81,7 @@ pub(super) fn preemptible_units_of_job(tables: &Tables, id: JobId) -> Vec<Preemp
     for (number, share) in live.node_shares.iter() {
         let Some(attempts) = by_share.get(&number) else { continue };
         let whole = whole_share(share.node, number, share.held_cores(), share.memory_bytes);
-        if jobs.is_exclusive(id) || !have_own_cores(job, attempts, whole.cores.len()) {
+        if tables.is_exclusive(id) || !have_own_cores(job, attempts, whole.cores.len()) {
             units.push(PreemptibleUnit::new(attempts.iter().map(key_of).collect(), vec![whole]));
             continue;
         }

@@ -1,7 +1,7 @@
 //! The work that a stop would lose: core time since the last checkpoints. Nodes report counts of checkpoints with their
 //! heartbeats, and the scheduler records when a count rises. The data is only a hint.
 
-use crate::cluster::{Allocations, JobId, Jobs, Tables, Target};
+use crate::cluster::{JobId, Tables, Target};
 use dc_model::cluster::RankProgress;
 use dc_model::job::RunInputs;
 use dc_model::{Record, SubtaskId, Tick};
@@ -82,22 +82,20 @@ impl CheckpointProgressMap {
     }
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a step continues from its checkpoints when its script runs again.
-    pub(crate) fn continues_from_checkpoints(self, id: JobId) -> bool {
-        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+    pub(crate) fn continues_from_checkpoints(&self, id: JobId) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
         if entry.resource_request.continues_in_rerun {
             return true;
         }
         let Ok(inputs) = RunInputs::decode(&entry.resource_request.inputs) else { return false };
         !inputs.shared_directory.is_empty()
     }
-}
 
-impl Allocations<'_> {
     /// The steps of a script that have cores.
-    pub(crate) fn running_steps(self, key: Target) -> Vec<JobId> {
-        self.jobs_inside(key).into_iter().filter(|step| self.tables.jobs().has_node_shares(*step)).collect()
+    pub(crate) fn running_steps(&self, key: Target) -> Vec<JobId> {
+        self.jobs_inside(key).into_iter().filter(|step| self.has_node_shares(*step)).collect()
     }
 }
 
@@ -115,7 +113,7 @@ pub(crate) fn on_checkpoint_counts(
     if live.job.is_none() {
         return false;
     }
-    let started_at = tables.queues().time_limit_start(id);
+    let started_at = tables.time_limit_start(id);
     tables.jobs.record_checkpoint_counts(now, id, started_at, progress, polls_for_checkpoints)
 }
 
@@ -130,7 +128,7 @@ pub(crate) fn checkpoint_progress(
     let marks = tables.jobs.checkpoints().by_subtask.range((id, first)..=(id, last));
     match marks.max_by_key(|(_, mark)| (mark.saved_at, mark.polls_for_checkpoints)) {
         Some((_, newest)) => *newest,
-        None => CheckpointProgress::new(tables.queues().time_limit_start(id)),
+        None => CheckpointProgress::new(tables.time_limit_start(id)),
     }
 }
 
@@ -139,8 +137,8 @@ pub(crate) fn checkpoint_progress(
 pub(super) fn unsaved_core_ms(tables: &Tables, key: Target, grace_ns: u64) -> u64 {
     let id = key.job;
     let Some(live) = tables.jobs.live(id) else { return 0 };
-    let steps = tables.allocations().running_steps(key);
-    if !steps.is_empty() && steps.iter().all(|step| tables.jobs().continues_from_checkpoints(*step)) {
+    let steps = tables.running_steps(key);
+    if !steps.is_empty() && steps.iter().all(|step| tables.continues_from_checkpoints(*step)) {
         return total_unsaved_core_ms(tables, steps.into_iter().map(Target::whole), grace_ns);
     }
     let cores = match (live.job.as_deref(), key.subtask) {
@@ -153,7 +151,7 @@ pub(super) fn unsaved_core_ms(tables: &Tables, key: Target, grace_ns: u64) -> u6
             return total_unsaved_core_ms(tables, subtasks, grace_ns);
         }
         _ => {
-            let of_allocation = tables.allocations().allocation_cores(id).map(|(_, cores)| cores).sum();
+            let of_allocation = tables.allocation_cores(id).map(|(_, cores)| cores).sum();
             live.node_shares.cores().max(of_allocation)
         }
     };

@@ -12,7 +12,7 @@ use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::site_policy::PreemptionClass;
 use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses;
-use crate::cluster::{JobId, JobView, NodeId, Queues, Tables, Target};
+use crate::cluster::{JobId, JobView, NodeId, Tables, Target};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use std::cmp::Reverse;
@@ -37,7 +37,7 @@ impl VictimPlan<'_> {
 
     /// The longest grace period among the victims.
     fn grace_ns(&self, tables: &Tables) -> u64 {
-        let of_each = self.chosen.iter().map(|unit| tables.queues().preempt_grace_ns(unit.keys[0].job));
+        let of_each = self.chosen.iter().map(|unit| tables.preempt_grace_ns(unit.keys[0].job));
         of_each.max().unwrap_or(0)
     }
 }
@@ -49,10 +49,10 @@ fn releasable_cores_of<'a>(
     leaving.iter().chain(chosen.iter().copied()).flat_map(|unit| &unit.pieces)
 }
 
-impl Queues<'_> {
+impl Tables {
     /// Whether this class may preempt a queue or QOS in which jobs currently have cores.
-    pub(crate) fn could_preempt(self, class: PreemptionClass) -> bool {
-        let index = &self.tables.queue_index;
+    pub(crate) fn could_preempt(&self, class: PreemptionClass) -> bool {
+        let index = &self.queue_index;
         let queues = index.policy().queues[class.queue].preempts.iter().map(|at| JobGroup::Queue(*at));
         let qos =
             class.qos.iter().flat_map(|own| &index.policy().qos[*own].preempts).map(|at| JobGroup::Qos(*at));
@@ -87,8 +87,8 @@ pub(crate) fn preempt_for_job(
         tables.pass.restore_backfill_reservation(own);
         return None;
     }
-    let is_whole = match tables.jobs().decoded_job(id) {
-        Some(job) => job.spec().is_gang() || tables.allocations().uses_allocations(id),
+    let is_whole = match tables.decoded_job(id) {
+        Some(job) => job.spec().is_gang() || tables.uses_allocations(id),
         None => true,
     };
     let wanted_cores = placed_cores(&plan.slots);
@@ -105,7 +105,7 @@ pub(crate) fn preempt_for_job(
         for &key in &unit.keys {
             if !known.contains_key(&key) {
                 let cause = VictimCause::Preemptor(id);
-                let grace_ns = tables.queues().preempt_grace_ns(key.job);
+                let grace_ns = tables.preempt_grace_ns(key.job);
                 let grace_end = tables.queue_index.now().saturating_add(grace_ns);
                 requests.push(Request::AddVictim { key, nodes: unit.nodes(), cause, grace_end });
             }
@@ -131,8 +131,7 @@ fn can_start_after_grace(tables: &Tables, plan: &VictimPlan<'_>) -> bool {
     let Some(eligibility) = tables.pass.eligibility() else { return true };
     let index = &tables.queue_index;
     let start = index.now().saturating_add(plan.grace_ns(tables)).saturating_add(claims::SIGKILL_DELAY_NS);
-    let is_open =
-        |node: &NodeId| tables.rules().maintenance_blocks_until(eligibility, *node, start).is_none();
+    let is_open = |node: &NodeId| tables.maintenance_blocks_until(eligibility, *node, start).is_none();
     index.calendar().queue_opens_at(eligibility.queue, start) == start && plan.slots.keys().all(is_open)
 }
 
@@ -145,28 +144,28 @@ fn waits_for_reservation_until(
     plan: &VictimPlan<'_>,
     reserved_start: Tick,
 ) -> Option<Tick> {
-    let until = tables.queues().eligible_since(id).saturating_add(plan.grace_ns(tables));
+    let until = tables.eligible_since(id).saturating_add(plan.grace_ns(tables));
     let waits = tables.queue_index.now() < reserved_start
         && reserved_start <= until
-        && !plan.slots.keys().any(|node| tables.placement().overrides_claim_on(*node));
+        && !plan.slots.keys().any(|node| tables.overrides_claim_on(*node));
     if waits { Some(until) } else { None }
 }
 
 /// The number of running jobs or array tasks that a job adds when it starts on this many cores.
 fn claimed_runs(tables: &Tables, id: JobId, cores: u64) -> u64 {
     if let Some(live) = tables.jobs.live(id)
-        && tables.queues().is_scheduled_per_task(id)
+        && tables.is_scheduled_per_task(id)
     {
-        if tables.jobs().has_task_allocations(id) {
+        if tables.has_task_allocations(id) {
             return 1;
         }
         return cores / u64::from(live.core_demand().piece.max(1));
     }
-    tables.queues().min_runs_to_start(id)
+    tables.min_runs_to_start(id)
 }
 
 fn victim_stop_group(tables: &Tables, id: JobId) -> VictimStopGroup {
-    let Some(view) = tables.jobs().get(id) else { return VictimStopGroup::All };
+    let Some(view) = tables.job(id) else { return VictimStopGroup::All };
     let Some(job) = view.job() else { return VictimStopGroup::All };
     let request = view.resource_request();
     let most = job.max_need();
@@ -177,7 +176,7 @@ fn victim_stop_group(tables: &Tables, id: JobId) -> VictimStopGroup {
     } else if most.cores > 1
         || most.mem_bytes > 0
         || request.nodes.exclusive
-        || tables.jobs().job_with_gres(id).is_some()
+        || tables.job_with_gres(id).is_some()
     {
         VictimStopGroup::PerNode
     } else {
@@ -279,8 +278,8 @@ fn preemptible_units(
             continue;
         }
         // The queue index may still list a job that has just been forgotten.
-        let Some(view) = tables.jobs().get(id) else { continue };
-        let is_leaving = tables.jobs().is_being_stopped(id);
+        let Some(view) = tables.job(id) else { continue };
+        let is_leaving = tables.is_being_stopped(id);
         // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it then.
         let goes = |key: &Target| match victims.get(key) {
             Some(victim) => may_preempt || victim.stage != VictimStage::Checkpointing,
@@ -295,8 +294,7 @@ fn preemptible_units(
             let from = last_launch(tables, &unit).saturating_add(protected_ns);
             if from > index.now() {
                 next_pass = Some(from.min(next_pass.unwrap_or(from)));
-            } else if may_preempt && unit.pieces.iter().all(|piece| tables.nodes().is_node_ready(piece.node))
-            {
+            } else if may_preempt && unit.pieces.iter().all(|piece| tables.is_node_ready(piece.node)) {
                 unit.cost_ms = preemption_cost_ms(tables, view, &unit);
                 units.push(unit);
             }
@@ -313,7 +311,7 @@ fn last_launch(tables: &Tables, unit: &PreemptibleUnit) -> Tick {
     for &key in &unit.keys {
         let launched_at = match key.subtask {
             Some(_) => unsaved_work::checkpoint_progress(tables, key).launched_at,
-            None => tables.queues().time_limit_start(key.job),
+            None => tables.time_limit_start(key.job),
         };
         last = last.max(launched_at);
     }
@@ -322,13 +320,13 @@ fn last_launch(tables: &Tables, unit: &PreemptibleUnit) -> Tick {
 
 fn preemption_cost_ms(tables: &Tables, view: JobView<'_>, unit: &PreemptibleUnit) -> u64 {
     let id = view.id;
-    let grace_ns = tables.queues().preempt_grace_ns(id);
+    let grace_ns = tables.preempt_grace_ns(id);
     let unsaved_ms = unsaved_work::total_unsaved_core_ms(tables, unit.keys.iter().copied(), grace_ns);
     let cores_of_job = tables.queue_index.held_load(id).amounts.cores;
     // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
     let earlier_ms = mul_div(view.preemptions().lost_ms, 2 * unit.core_count(), cores_of_job);
     let cost_ms = unsaved_ms.saturating_add(earlier_ms);
-    if tables.jobs().is_rerun_forbidden(id) || tables.jobs().protects_files(id) {
+    if tables.is_rerun_forbidden(id) || tables.protects_files(id) {
         return cost_ms.saturating_add(NO_RERUN_PENALTY_MS);
     }
     cost_ms

@@ -5,7 +5,7 @@ use crate::cluster::scheduling::free_nodes::NodeOfferMode;
 use crate::cluster::scheduling::gang::slots_of;
 use crate::cluster::scheduling::unequal_nodes::LayoutSearch;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId, Placement, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::cost::mul_div;
 use dc_job::job::{CoreDemand, Job};
 use dc_model::cluster::NodeRequest;
@@ -46,8 +46,8 @@ pub(super) fn placed_cores(slots: &TrialPlacement) -> u64 {
     slots.values().map(|slot| u64::from(slot.takes.cores)).sum()
 }
 
-impl Placement<'_> {
-    fn trial_resources_by_node(self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
+impl Tables {
+    fn trial_resources_by_node(&self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
         if let Some(mut fewest) = self.shape_demand(id) {
             let mut by_node = Vec::new();
             fewest.request.prefers_most_nodes = false;
@@ -63,8 +63,8 @@ impl Placement<'_> {
             }
             return Some(by_node);
         }
-        let job = self.tables.jobs().decoded_job(id)?;
-        let request = &self.tables.jobs().require_entry(id)?.resource_request.nodes;
+        let job = self.decoded_job(id)?;
+        let request = &self.jobs[id].resource_request.nodes;
         let mem_bytes = self.trial_memory_bytes(id, job, request);
         let slots = if job.spec().is_gang() {
             self.trial_gang_slots(id, job, request)?
@@ -74,7 +74,7 @@ impl Placement<'_> {
         let mut takes = self.takes_of_ranks(id, mem_bytes, &slots);
         if request.exclusive {
             for (node, take) in &mut takes {
-                take.cores = self.tables.nodes.require_live(*node)?.cores.core_count();
+                take.cores = self.nodes[*node].cores.core_count();
             }
         }
         // No victim stops for cores that the job's limits would not let it take.
@@ -92,16 +92,16 @@ impl Placement<'_> {
 
     /// The memory that victims must free for each rank. It is that of the largest subtask, which the placement tries
     /// first, unless too few nodes have that beside the cores of the next subtask.
-    fn trial_memory_bytes(self, id: JobId, job: &Job, request: &NodeRequest) -> u64 {
+    fn trial_memory_bytes(&self, id: JobId, job: &Job, request: &NodeRequest) -> u64 {
         let largest_bytes = job.max_need().mem_bytes;
-        let Some(next) = self.tables.jobs.live(id).and_then(|live| live.demand_with_less_memory()) else {
+        let Some(next) = self.jobs.live(id).and_then(|live| live.demand_with_less_memory()) else {
             return largest_bytes;
         };
         let mut missing_nodes = self.nodes_needed(id);
-        for (&node, live) in self.tables.nodes.all_live() {
+        for (&node, live) in self.nodes.all_live() {
             if live.cores.core_count() >= next.piece
                 && live.cores.memory_bytes() >= largest_bytes
-                && self.tables.nodes().is_node_usable(node)
+                && self.is_node_usable(node)
                 && self.is_node_eligible(id, request, node)
             {
                 missing_nodes -= 1;
@@ -116,7 +116,7 @@ impl Placement<'_> {
     /// Simulates placing an MPI job with the fewest ranks that it can start with. Returns each node with its rank and
     /// core counts.
     fn trial_gang_slots(
-        self,
+        &self,
         id: JobId,
         job: &Job,
         request: &NodeRequest,
@@ -127,15 +127,13 @@ impl Placement<'_> {
             return Some(slots);
         }
         let mut scan_budget = u32::MAX;
-        let fewest =
-            LayoutSearch::new(self.tables).shape_to_wait_for(id, request).or_else(|| job.gang_shape())?;
-        let (_, nodes) =
-            LayoutSearch::new(self.tables).search_gang_layout(id, request, fewest, &mut scan_budget)?;
+        let fewest = LayoutSearch::new(self).shape_to_wait_for(id, request).or_else(|| job.gang_shape())?;
+        let (_, nodes) = LayoutSearch::new(self).search_gang_layout(id, request, fewest, &mut scan_budget)?;
         Some(slots_of(&nodes))
     }
 
     fn trial_on_first_nodes(
-        self,
+        &self,
         id: JobId,
         job: &Job,
         request: &NodeRequest,
@@ -144,7 +142,7 @@ impl Placement<'_> {
         let shared = self.oversubscribed_layout(id, request);
         let (request, spread) = match &shared {
             Some((spread, request)) => (request, Some(spread.clone())),
-            None => (request, LayoutSearch::new(self.tables).shape_to_wait_for(id, request)),
+            None => (request, LayoutSearch::new(self).shape_to_wait_for(id, request)),
         };
         let Some(spread) = spread else {
             let demand = job.core_demand();
@@ -160,13 +158,13 @@ impl Placement<'_> {
     /// Simulates placing as many of a job's independent subtasks as fit. Returns each node with its rank and core
     /// counts.
     fn trial_subtask_slots(
-        self,
+        &self,
         id: JobId,
         job: &Job,
         request: &NodeRequest,
         mem_bytes: u64,
     ) -> Option<Vec<(NodeId, u32, u32)>> {
-        let node_shares = &self.tables.jobs.require_live(id)?.node_shares;
+        let node_shares = &self.jobs[id].live.node_shares;
         let demand = CoreDemand { piece_mem_bytes: mem_bytes, ..job.core_demand() };
         let mut scan_budget = u32::MAX;
         let mut nodes = self.offered_nodes(id, request, demand, NodeOfferMode::All, &mut scan_budget);
@@ -183,9 +181,8 @@ impl Placement<'_> {
             return None;
         }
         let piece = demand.piece.max(1);
-        let eligibility = self.tables.pass.eligibility()?;
-        let runs_left =
-            if self.tables.queues().is_scheduled_per_task(id) { eligibility.left.runs } else { u64::MAX };
+        let eligibility = self.pass.eligibility()?;
+        let runs_left = if self.is_scheduled_per_task(id) { eligibility.left.runs } else { u64::MAX };
         let allowed =
             runs_left.min(self.fit_count_in_limits(id, *nodes.first()?, demand.piece_mem_bytes, 1).into());
         let mut left =
@@ -197,8 +194,7 @@ impl Placement<'_> {
             let fitting = self.available_cores(id, request, node, demand) / piece;
             let ranks = wanted.min(fitting.into()) as u32;
             if ranks > 0 {
-                let cores = match LayoutSearch::new(self.tables)
-                    .mapped_subtasks_on(id, request, node, demand, ranks)
+                let cores = match LayoutSearch::new(self).mapped_subtasks_on(id, request, node, demand, ranks)
                 {
                     Some(placed) => placed.cores,
                     None => ranks * piece,
@@ -222,8 +218,8 @@ pub(super) fn simulate_placement<'a>(
     let mut freed_of_jobs = BTreeMap::new();
     for piece in pieces {
         let ReleasableCores { job, node, .. } = *piece;
-        let cores_of_job = match tables.allocations().allocation_cores_on(job, node) {
-            0 => tables.jobs().cores_on(job, node),
+        let cores_of_job = match tables.allocation_cores_on(job, node) {
+            0 => tables.cores_on(job, node),
             cores => cores,
         };
         let Some(live) = tables.nodes.live_mut(node) else { continue };
@@ -252,10 +248,9 @@ pub(super) fn simulate_placement<'a>(
     let slots = place_on_free_cores(tables, id);
     tables.pass.set_cores_freed_in_trial(BTreeMap::new());
     for (node, (cores, jobs)) in saved {
-        if let Some(live) = tables.nodes.require_live_mut(node) {
-            live.cores = cores;
-            live.jobs = jobs;
-        }
+        let live = &mut tables.nodes[node];
+        live.cores = cores;
+        live.jobs = jobs;
         tables.update_free_node(node);
     }
     slots
@@ -263,12 +258,12 @@ pub(super) fn simulate_placement<'a>(
 
 /// Simulates a job's placement with each choice of its constraint, until one succeeds.
 fn place_on_free_cores(tables: &mut Tables, id: JobId) -> TrialPlacement {
-    let mut choices = tables.rules().constraint_choices(id).into_iter();
+    let mut choices = tables.constraint_choices(id).into_iter();
     let mut slots = TrialPlacement::new();
     loop {
         tables.pass.try_constraint_choice(id, choices.next());
-        for (node, takes) in tables.placement().trial_resources_by_node(id).unwrap_or_default() {
-            let spare_cores = tables.placement().free_cores_for(id, node).saturating_sub(takes.cores);
+        for (node, takes) in tables.trial_resources_by_node(id).unwrap_or_default() {
+            let spare_cores = tables.free_cores_for(id, node).saturating_sub(takes.cores);
             slots.insert(node, TrialSlot { takes, spare_cores });
         }
         if !slots.is_empty() || choices.len() == 0 {

@@ -3,7 +3,7 @@
 use super::held_resources::count_gpus;
 use super::policy::SchedulingPolicy;
 use crate::cluster::allocations::{AllocationView, Holding};
-use crate::cluster::{Allocations, JobId, NodeId, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::cost::mul_div;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{BilledResources, ChargeWeights, NodeSize, ResourceRequest};
@@ -77,13 +77,13 @@ pub struct JobMeter<'a> {
 /// Cores, bytes, and thousandths of GPUs.
 type BilledAmounts = [u64; 3];
 
-impl<'a> Allocations<'a> {
+impl Tables {
     #[must_use]
-    pub fn meter(self, id: JobId) -> JobMeter<'a> {
-        let policy = self.tables.queue_index.policy();
-        let entry = self.tables.durable.jobs.get(&id);
+    pub fn job_meter(&self, id: JobId) -> JobMeter<'_> {
+        let policy = self.queue_index.policy();
+        let entry = self.jobs.get(id);
         let queue = entry.and_then(|entry| policy.find_queue(&entry.resource_request.scheduling.queue));
-        JobMeter::in_queue(self.tables, id, queue.unwrap_or(0))
+        JobMeter::in_queue(self, id, queue.unwrap_or(0))
     }
 }
 
@@ -97,13 +97,13 @@ impl<'a> JobMeter<'a> {
     pub fn held(self) -> BilledResources {
         let Self { tables, id, weights } = self;
         if tables.allocations.has_any(id) {
-            let nodes = tables.allocations().of_job(id).flat_map(|allocation| self.of_allocation(allocation));
+            let nodes = tables.allocation_for_job(id).flat_map(|allocation| self.of_allocation(allocation));
             return self.bill_sum(nodes.map(|(_, amounts)| amounts));
         }
         let Some(live) = tables.jobs.live(id) else { return BilledResources::default() };
         let shares = &live.node_shares;
-        if tables.allocations().holds_whole_nodes(id) {
-            let sizes = shares.cores_by_node().keys().filter_map(|node| tables.nodes().node_size(*node));
+        if tables.holds_whole_nodes(id) {
+            let sizes = shares.cores_by_node().keys().filter_map(|node| tables.node_size(*node));
             let of_nodes = sizes.map(|size| [size.cores.into(), 0, 1000 * count_gpus(&size.devices)]);
             return self.bill_sum(of_nodes.chain([[0, shares.memory_bytes(), 0]]));
         }
@@ -114,10 +114,10 @@ impl<'a> JobMeter<'a> {
     #[must_use]
     pub fn of_subtask(self, subtask: SubtaskId) -> Option<BilledResources> {
         let Self { tables, id, weights } = self;
-        let job = tables.jobs().decoded_job(id)?;
+        let job = tables.decoded_job(id)?;
         let spec = job.spec();
         let first = NodeId(job.durable().subtasks.get(subtask.index())?.node);
-        if let Some(task) = tables.allocations().of_subtask(id, subtask) {
+        if let Some(task) = tables.allocation_for_subtask(id, subtask) {
             // A task is accounted for at its end, which may be the loss of a node.
             let all = task.holdings().map(|held| match task.pools().get(&held.node) {
                 Some(pool) => self.of_pool(held.node, pool),
@@ -125,7 +125,7 @@ impl<'a> JobMeter<'a> {
             });
             return Some(self.bill_sum(all));
         }
-        let nodes = tables.allocations().own(id).into_iter().flat_map(|own| self.of_allocation(own));
+        let nodes = tables.own_allocation(id).into_iter().flat_map(|own| self.of_allocation(own));
         let held = self.bill_sum(nodes.map(|(_, amounts)| amounts));
         if held.cores > 0 {
             return Some(held);
@@ -133,11 +133,11 @@ impl<'a> JobMeter<'a> {
         let need = spec.needs.get(subtask.index())?;
         let gpus = u64::from(spec.options.resources.get(GPU_KIND).unwrap_or(0));
         let shards = u64::from(spec.options.resources.get(SHARD_KIND).unwrap_or(0));
-        let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, tables.nodes().node_size(first));
-        let mem_bytes = match tables.nodes().node_size(first) {
-            Some(size) if need.mem_bytes == 0 && tables.jobs().is_array_of_subtasks(id) => {
+        let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, tables.node_size(first));
+        let mem_bytes = match tables.node_size(first) {
+            Some(size) if need.mem_bytes == 0 && tables.is_array_of_subtasks(id) => {
                 let share = mul_div(size.mem_bytes, need.cores.into(), size.cores.into());
-                share.min(tables.allocations().queue_memory_max(id, first, need.cores, 0).unwrap_or(share))
+                share.min(tables.queue_memory_max(id, first, need.cores, 0).unwrap_or(share))
             }
             _ => need.mem_bytes,
         };
@@ -169,12 +169,12 @@ impl<'a> JobMeter<'a> {
     }
 
     fn of_pool(self, node: NodeId, pool: &NodeCorePool) -> BilledAmounts {
-        let gpus = gpus_milli(&pool.device_pool.all, self.tables.nodes().node_size(node));
+        let gpus = gpus_milli(&pool.device_pool.all, self.tables.node_size(node));
         [pool.carved_core_count().into(), pool.memory_bytes(), gpus]
     }
 
     fn as_journalled(self, Holding { node, cpus, devices, share }: Holding<'_>) -> BilledAmounts {
-        let size = self.tables.nodes().node_size(node);
+        let size = self.tables.node_size(node);
         let threads = match size {
             Some(size) => size.threads_per_core.max(1),
             None => 1,

@@ -5,7 +5,7 @@ use super::charge::UsageRates;
 use super::limits::{ChargedLoad, JobLoad};
 use super::policy::SchedulingPolicy;
 use crate::cluster::state::history::UsageHistory;
-use crate::cluster::{ClusterAction, JobId, Queues, Tables};
+use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::{AccountUsage, BudgetUsage, ClusterRecord};
 use std::collections::BTreeMap;
@@ -241,10 +241,10 @@ impl FairShare {
     }
 }
 
-impl Queues<'_> {
+impl Tables {
     /// The load of a job that its association is being charged for.
-    pub(crate) fn charged_load(self, id: JobId) -> ChargedLoad {
-        let held = self.tables.queue_index.held_load(id);
+    pub(crate) fn charged_load(&self, id: JobId) -> ChargedLoad {
+        let held = self.queue_index.held_load(id);
         ChargedLoad { cores: held.amounts.cores, rates: held.rates }
     }
 }

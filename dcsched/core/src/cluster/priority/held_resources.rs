@@ -5,7 +5,7 @@ use super::charge::asks_for_shards;
 use super::limits::CoresByNode;
 use crate::cluster::scheduling::rank_layout::gang_memory_bytes;
 use crate::cluster::shape::{ShapeDemand, or_unlimited};
-use crate::cluster::{Admission, Allocations, JobId, JobKind, JobSubmission, NodeId, Queues};
+use crate::cluster::{JobId, JobKind, JobSubmission, NodeId, Tables};
 use dc_job::job::Job;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches, split_gres_name};
@@ -99,25 +99,25 @@ impl SmallestStart<'_> {
     }
 }
 
-impl Allocations<'_> {
+impl Tables {
     /// Whether a job without an allocation keeps all others off its nodes. It then counts with all their cores and
     /// devices, also with those that it does not use.
-    pub(crate) fn holds_whole_nodes(self, id: JobId) -> bool {
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
+    pub(crate) fn holds_whole_nodes(&self, id: JobId) -> bool {
+        let Some(entry) = self.jobs.get(id) else { return false };
         let request = &entry.resource_request;
         request.nodes.exclusive && request.allocation.is_none() && !request.has_allocations()
     }
 
     /// How many runs a job counts as against limits on running jobs. An allocation's runs count while its nodes are
     /// disconnected, too.
-    pub(super) fn runs_held(self, id: JobId) -> u64 {
-        if let Some(holds) = self.tables.jobs().allocation_cpus(id) {
+    pub(super) fn runs_held(&self, id: JobId) -> u64 {
+        if let Some(holds) = self.allocation_cpus(id) {
             return (!holds.is_empty()).into();
         }
-        if self.tables.allocations.has_any_of_tasks(id) {
-            return self.of_job(id).count() as u64;
+        if self.allocations.has_any_of_tasks(id) {
+            return self.allocation_for_job(id).count() as u64;
         }
-        let Some(live) = self.tables.jobs.live(id) else { return 0 };
+        let Some(live) = self.jobs.live(id) else { return 0 };
         if live.node_shares.is_empty() {
             return 0;
         }
@@ -125,7 +125,7 @@ impl Allocations<'_> {
         if job.spec().options.array.is_none() {
             return 1;
         }
-        if self.tables.jobs().is_exclusive(id) {
+        if self.is_exclusive(id) {
             return live.node_shares.node_count().into();
         }
         let cores_per_task = match job.spec().needs.first() {
@@ -137,15 +137,15 @@ impl Allocations<'_> {
 
     /// The GPUs that a job has, or its allocation.
     #[must_use]
-    pub fn gpus_held(self, id: JobId) -> u64 {
+    pub fn gpus_held(&self, id: JobId) -> u64 {
         if self.holds_whole_nodes(id) {
             return self.devices_held(id).gpus;
         }
-        let holdings = self.of_job(id).flat_map(|allocation| allocation.holdings());
+        let holdings = self.allocation_for_job(id).flat_map(|allocation| allocation.holdings());
         let mut gpus = holdings.map(|held| count_gpus(held.devices)).sum();
         // A script's node share is a part of its allocation.
-        if !self.tables.allocations.has_own(id)
-            && let Some(live) = self.tables.jobs.live(id)
+        if !self.allocations.has_own(id)
+            && let Some(live) = self.jobs.live(id)
         {
             gpus += live.node_shares.gpus();
         }
@@ -153,23 +153,22 @@ impl Allocations<'_> {
     }
 
     /// A job's devices of all kinds that limits count. This is slower than [`Self::gpus_held`].
-    pub(super) fn devices_held(self, id: JobId) -> HeldAmounts {
-        let tables = self.tables;
+    pub(super) fn devices_held(&self, id: JobId) -> HeldAmounts {
+        let tables = self;
         let gpu_types = &tables.queue_index.policy().limited_gpu_types;
         let mut amounts = HeldAmounts::NONE;
         let mut add = |devices: &[GresDevice]| amounts.add(&HeldAmounts::of_devices(devices, gpu_types));
         if tables.allocations.has_any(id) {
-            for held in self.of_job(id).flat_map(|allocation| allocation.holdings()) {
+            for held in self.allocation_for_job(id).flat_map(|allocation| allocation.holdings()) {
                 add(held.devices);
             }
         } else if let Some(live) = tables.jobs.live(id) {
             if self.holds_whole_nodes(id) {
-                for size in
-                    live.node_shares.cores_by_node().keys().filter_map(|node| tables.nodes().node_size(*node))
+                for size in live.node_shares.cores_by_node().keys().filter_map(|node| tables.node_size(*node))
                 {
                     add(&size.devices);
                 }
-            } else if tables.jobs().job_with_gres(id).is_some() {
+            } else if tables.job_with_gres(id).is_some() {
                 for (_, share) in live.node_shares.iter() {
                     if let Some(pool) = self.core_pool_for_job(id, share.node) {
                         add(&pool.device_pool.devices_of_cores(&share.held_cores()));
@@ -181,12 +180,12 @@ impl Allocations<'_> {
     }
 
     /// The cores that a job keeps from others on each of its nodes.
-    pub(super) fn cores_held_by_node(self, id: JobId) -> CoresByNode {
-        let tables = self.tables;
+    pub(super) fn cores_held_by_node(&self, id: JobId) -> CoresByNode {
+        let tables = self;
         let mut by_node = CoresByNode::new();
         if tables.allocations.has_any(id) {
-            for held in self.of_job(id).flat_map(|allocation| allocation.holdings()) {
-                let threads = match tables.nodes().node_size(held.node) {
+            for held in self.allocation_for_job(id).flat_map(|allocation| allocation.holdings()) {
+                let threads = match tables.node_size(held.node) {
                     Some(size) => size.threads_per_core.max(1),
                     None => 1,
                 };
@@ -197,22 +196,20 @@ impl Allocations<'_> {
         }
         if self.holds_whole_nodes(id) {
             for (node, cores) in &mut by_node {
-                if let Some(size) = tables.nodes().node_size(*node) {
+                if let Some(size) = tables.node_size(*node) {
                     *cores = size.cores;
                 }
             }
         }
         by_node
     }
-}
 
-impl Admission<'_> {
     /// The least that a submitted job, or one task of an array, can start with.
-    pub(crate) fn amounts_at_start(self, job: &JobSubmission, queue: usize) -> HeldAmounts {
+    pub(crate) fn amounts_at_start(&self, job: &JobSubmission, queue: usize) -> HeldAmounts {
         let spec = job.decoded.spec();
         let request = &*job.resource_request;
-        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
-        let queue_size = self.tables.queues().queue_size(queue);
+        let gpu_types = &self.queue_index.policy().limited_gpu_types;
+        let queue_size = self.queue_size(queue);
         let demand = self.submitted_demand(request, queue);
         let cores = u64::from(request.scheduling.cores_min);
         let mut nodes = u64::from(request.node_request().nodes_min.max(1));
@@ -273,51 +270,49 @@ impl Admission<'_> {
         }
         amounts
     }
-}
 
-impl Queues<'_> {
     /// Whether a job is an array whose tasks get their cores one by one.
-    pub(crate) fn is_scheduled_per_task(self, id: JobId) -> bool {
-        self.tables.jobs().decoded_kind(id) == Some(JobKind::Array)
+    pub(crate) fn is_scheduled_per_task(&self, id: JobId) -> bool {
+        self.decoded_kind(id) == Some(JobKind::Array)
     }
 
     /// What the limits on each job count of a job. Each task of an array has these limits to itself.
-    pub(crate) fn held_by_itself(self, id: JobId) -> HeldAmounts {
-        if self.tables.jobs().kind(id) == Some(JobKind::Array) {
+    pub(crate) fn held_by_itself(&self, id: JobId) -> HeldAmounts {
+        if self.job_kind(id) == Some(JobKind::Array) {
             return HeldAmounts::NONE;
         }
-        self.tables.queue_index.held_load(id).amounts
+        self.queue_index.held_load(id).amounts
     }
 
     /// The fewest runs that a job adds when it starts anything.
-    pub(crate) fn min_runs_to_start(self, id: JobId) -> u64 {
-        (self.is_scheduled_per_task(id) || self.tables.allocations().runs_held(id) == 0).into()
+    pub(crate) fn min_runs_to_start(&self, id: JobId) -> u64 {
+        (self.is_scheduled_per_task(id) || self.runs_held(id) == 0).into()
     }
 
     /// The least that a job must be allowed to add in order to start anything.
-    pub(crate) fn min_amounts_to_start(self, id: JobId) -> HeldAmounts {
-        let tables = self.tables;
+    pub(crate) fn min_amounts_to_start(&self, id: JobId) -> HeldAmounts {
+        let tables = self;
         let runs = self.min_runs_to_start(id);
         let held = tables.durable.allocations.get(&id);
         let has_cores = tables.queue_index.jobs_with_cores().contains(&id);
-        let has_whole_nodes = tables.allocations().holds_whole_nodes(id);
+        let has_whole_nodes = tables.holds_whole_nodes(id);
         // An exclusive job may take back the cores of its own nodes.
         let needs_nothing =
             matches!(held, Some(held) if held.missing_node_count() == 0) || has_whole_nodes && has_cores;
-        let Some(entry) = tables.durable.jobs.get(&id).filter(|_| !needs_nothing) else {
+        let Some(entry) = tables.jobs.get(id).filter(|_| !needs_nothing) else {
             return HeldAmounts { runs, ..HeldAmounts::NONE };
         };
         let request = &*entry.resource_request;
-        let demand = tables.placement().shape_demand(id);
-        let mut cores = tables.rules().min_cores_to_start(id);
-        let mut nodes = u64::from(tables.placement().nodes_needed(id));
+        let demand = tables.shape_demand(id);
+        let mut cores = tables.min_cores_to_start(id);
+        let mut nodes = u64::from(tables.nodes_needed(id));
         let mut ranks = nodes;
         if let Some(demand) = &demand {
             nodes = demand.request.nodes_min.into();
             if !has_cores || request.has_task_allocations() {
                 nodes = nodes.max(request.node_request().nodes_min.into());
             }
-        } else if let Some(gang_size) = tables.jobs().decoded_job(id).and_then(Job::gang_size) {
+        } else if let Some(gang_size) = tables.decoded_job(id).and_then(Job::gang_size) {
             ranks = gang_size.max(1).into();
         }
         let mut of_whole_node = HeldAmounts::NONE;
@@ -327,7 +322,7 @@ impl Queues<'_> {
         if has_whole_nodes {
             cores = cores.max(of_whole_node.cores * nodes);
         }
-        let per_rank = tables.jobs().gres_request(id);
+        let per_rank = tables.gres_request(id);
         let start =
             SmallestStart { request, shape: demand.as_ref(), cores, nodes, ranks, per_rank, of_whole_node };
         let mut amounts = start.amounts(&tables.queue_index.policy().limited_gpu_types);
@@ -339,28 +334,28 @@ impl Queues<'_> {
     }
 
     /// Whether a job can start nothing without GPUs or shards.
-    pub(crate) fn needs_gpus(self, id: JobId) -> bool {
+    pub(crate) fn needs_gpus(&self, id: JobId) -> bool {
         if self.min_amounts_to_start(id).gpus > 0 {
             return true;
         }
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return false };
-        asks_for_shards(&entry.resource_request, self.tables.jobs().gres_request(id))
+        let Some(entry) = self.jobs.get(id) else { return false };
+        asks_for_shards(&entry.resource_request, self.gres_request(id))
     }
 
     /// Whether a job holds GPUs or shards on any node that has some. A whole node comes with all of them.
-    pub(crate) fn gets_gpus_of_node(self, id: JobId) -> bool {
-        self.tables.allocations().holds_whole_nodes(id)
-            || matches!(self.tables.placement().shape_demand(id), Some(demand) if demand.request.is_exclusive)
+    pub(crate) fn gets_gpus_of_node(&self, id: JobId) -> bool {
+        self.holds_whole_nodes(id)
+            || matches!(self.shape_demand(id), Some(demand) if demand.request.is_exclusive)
             || self.needs_gpus(id)
     }
 
     /// The cores and devices that each node which could serve a job has at least.
-    fn least_of_suitable_nodes(self, id: JobId, demand: Option<&ShapeDemand>) -> HeldAmounts {
-        let tables = self.tables;
-        let Some(request) = tables.jobs().node_request_of(id) else { return HeldAmounts::NONE };
-        let is_eligible = tables.placement().node_eligibility(id, request);
+    fn least_of_suitable_nodes(&self, id: JobId, demand: Option<&ShapeDemand>) -> HeldAmounts {
+        let tables = self;
+        let Some(request) = tables.node_request_of(id) else { return HeldAmounts::NONE };
+        let is_eligible = tables.node_eligibility(id, request);
         let size_if_suitable = |node: &NodeId| {
-            let size = tables.nodes().node_size(*node)?;
+            let size = tables.node_size(*node)?;
             if let Some(demand) = demand {
                 demand.capacity(&demand.idle_offer(*node, size))?;
             }

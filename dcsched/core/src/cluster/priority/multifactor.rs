@@ -4,7 +4,7 @@ use super::pending_queues::{Subqueue, UserOrder};
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
 use super::site_policy::Precedence;
-use crate::cluster::{JobId, Queues, Tables};
+use crate::cluster::{JobId, Tables};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::Change;
@@ -60,7 +60,7 @@ pub(crate) struct PriorityWalk {
 
 impl PriorityWalk {
     pub fn new(tables: &Tables) -> Self {
-        Self { successors: tables.queues().turns_ahead_of_queue().collect(), ..Self::default() }
+        Self { successors: tables.turns_ahead_of_queue().collect(), ..Self::default() }
     }
 
     pub fn next(&mut self, tables: &Tables) -> Option<PriorityKey> {
@@ -88,22 +88,22 @@ impl PriorityWalk {
             return;
         }
         let next = tables.queue_index.subqueue(visited.subqueue).pending.after(visited.id, visited.order);
-        self.successors.extend(next.and_then(|id| tables.queues().priority_key_in(id, visited.subqueue)));
+        self.successors.extend(next.and_then(|id| tables.priority_key_in(id, visited.subqueue)));
     }
 }
 
-impl Queues<'_> {
+impl Tables {
     /// Since when a job has waited for nothing but cores.
-    pub(crate) fn eligible_since(self, id: JobId) -> Tick {
-        let index = &self.tables.queue_index;
+    pub(crate) fn eligible_since(&self, id: JobId) -> Tick {
+        let index = &self.queue_index;
         // The queue index may still list a job that has just been forgotten.
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return index.now() };
+        let Some(entry) = self.jobs.get(id) else { return index.now() };
         let request = &entry.resource_request;
         index.waiting_since(id).max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))
     }
 
-    pub(crate) fn age_ns(self, id: JobId, subqueue: &Subqueue) -> u64 {
-        let index = &self.tables.queue_index;
+    pub(crate) fn age_ns(&self, id: JobId, subqueue: &Subqueue) -> u64 {
+        let index = &self.queue_index;
         let aging_since = subqueue.last_start_times.get(AGING_JOBS_MAX - 1).copied().unwrap_or(0);
         let since = self.eligible_since(id).max(aging_since);
         let waited_ns = index.fair_share.refreshed_at().unwrap_or(index.now()).saturating_sub(since);
@@ -111,14 +111,14 @@ impl Queues<'_> {
     }
 
     /// A job's duration if it had its queue to itself.
-    pub(crate) fn best_case_duration(self, id: JobId, subqueue: &Subqueue) -> DurationEstimate {
+    pub(crate) fn best_case_duration(&self, id: JobId, subqueue: &Subqueue) -> DurationEstimate {
         let cores = self.queue_size(subqueue.queue).cores;
         self.job_duration(id, if cores > 0 { cores } else { u64::MAX })
     }
 
     /// A job's size factor in its priority, which favours short jobs and wide jobs. Short jobs first lower the mean
     /// wait. Wide jobs first lower the longest, since they find no gaps.
-    fn size_factor(self, id: JobId, subqueue: &Subqueue) -> u64 {
+    fn size_factor(&self, id: JobId, subqueue: &Subqueue) -> u64 {
         // In replays of real logs a prediction gave no better order than the time limit.
         let length = self.best_case_duration(id, subqueue);
         let expected_ns = length.limit_ns.or(length.expected_ns()).unwrap_or(DAY_NS);
@@ -130,9 +130,9 @@ impl Queues<'_> {
         // The fourth power gives the logarithm in quarters.
         let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
         let quarters_max = 4 * SIZE_FACTOR_DOUBLINGS;
-        let weight = self.tables.queue_index.policy().size_weight;
+        let weight = self.queue_index.policy().size_weight;
         let short = mul_div(weight, (quarters_max - quarters).into(), quarters_max.into());
-        let cores = match self.tables.durable.jobs.get(&id) {
+        let cores = match self.jobs.get(id) {
             Some(entry) => entry.resource_request.scheduling.cores_min,
             None => 1,
         };
@@ -143,8 +143,8 @@ impl Queues<'_> {
 
     /// The most that each factor of a priority can be. An operator's boost counts as it is.
     #[must_use]
-    pub fn priority_weights(self) -> PriorityFactors {
-        let policy = self.tables.queue_index.policy();
+    pub fn priority_weights(&self) -> PriorityFactors {
+        let policy = self.queue_index.policy();
         PriorityFactors {
             age: policy.age_weight,
             size: policy.size_weight,
@@ -157,8 +157,8 @@ impl Queues<'_> {
     }
 
     #[must_use]
-    pub fn priority_factors(self, id: JobId) -> Option<PriorityFactors> {
-        let index = &self.tables.queue_index;
+    pub fn priority_factors(&self, id: JobId) -> Option<PriorityFactors> {
+        let index = &self.queue_index;
         let policy = index.policy();
         let subqueue = index.subqueue_of(id)?;
         let fair_share_permille = index.association(subqueue.association).fair_share_permille;
@@ -176,13 +176,13 @@ impl Queues<'_> {
         })
     }
 
-    pub(crate) fn priority_key(self, id: JobId) -> Option<PriorityKey> {
-        self.priority_key_in(id, self.tables.queue_index.job(id)?.subqueue)
+    pub(crate) fn priority_key(&self, id: JobId) -> Option<PriorityKey> {
+        self.priority_key_in(id, self.queue_index.job(id)?.subqueue)
     }
 
     /// A job's sort key in one of its subqueues. Only the queue's factor differs between them.
-    pub(super) fn priority_key_in(self, id: JobId, at: usize) -> Option<PriorityKey> {
-        let index = &self.tables.queue_index;
+    pub(super) fn priority_key_in(&self, id: JobId, at: usize) -> Option<PriorityKey> {
+        let index = &self.queue_index;
         let indexed = index.job(id)?;
         let subqueue = index.subqueue(at);
         let mut since = subqueue.head_since;
@@ -191,7 +191,7 @@ impl Queues<'_> {
             let last_start = subqueue.last_start_times.front().copied().unwrap_or(0);
             since = since.max(last_start).max(self.eligible_since(id));
         }
-        let has_run = index.jobs_with_cores().contains(&id) && !self.tables.jobs().is_waiting_for_nodes(id);
+        let has_run = index.jobs_with_cores().contains(&id) && !self.is_waiting_for_nodes(id);
         let is_overdue = !has_run && index.now().saturating_sub(since) >= index.policy().overdue_ns;
         let mut factors = self.priority_factors(id)?;
         factors.queue = index.policy().queues[subqueue.queue].priority;
@@ -212,22 +212,22 @@ impl Queues<'_> {
     }
 
     /// Completes the change that puts a job before its user's other jobs. It gives up its `--nice` for that.
-    pub(crate) fn complete_move_to_top(self, id: JobId, change: &mut Change) {
-        let index = &self.tables.queue_index;
-        let jobs = &self.tables.durable.jobs;
-        let Some(own) = jobs.get(&id) else { return };
+    pub(crate) fn complete_move_to_top(&self, id: JobId, change: &mut Change) {
+        let index = &self.queue_index;
+        let jobs = &self.jobs;
+        let Some(own) = jobs.get(id) else { return };
         if matches!(index.job(id), Some(indexed) if indexed.order.nice > 0) {
             change.nice = Some(0);
         }
         // The index of pending jobs lacks those that are held or wait for a time, and these keep their rank.
-        let of_user = jobs.values().filter(|job| job.uid == own.uid && job.end.is_none());
+        let of_user = jobs.iter().map(|(_, job)| job).filter(|job| job.uid == own.uid && job.end.is_none());
         let highest = of_user.map(|job| job.resource_request.top_rank).max().unwrap_or(0);
         change.top_rank = Some(highest.saturating_add(1));
     }
 
     /// A pending job that is scheduled before this one.
-    pub(crate) fn job_ahead_of(self, id: JobId) -> Option<JobId> {
-        let index = &self.tables.queue_index;
+    pub(crate) fn job_ahead_of(&self, id: JobId) -> Option<JobId> {
+        let index = &self.queue_index;
         let subqueue = index.job(id)?.subqueue;
         let is_ahead = |other: PriorityKey| matches!(self.priority_key(id), Some(own) if other < own);
         if let Some(moved) = self.turns_ahead_of_queue().min()

@@ -5,7 +5,7 @@ use super::policy::SECOND_NS;
 use crate::cluster::scheduling::releases::{EndBasis, ExpectedRelease};
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{ClusterAction, JobId, Jobs, Queues, Tables, Target};
+use crate::cluster::{ClusterAction, JobId, Tables, Target};
 use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, SchedulingInfo};
@@ -77,35 +77,32 @@ fn can_yield_cores(live: &LiveJob, request: &ResourceRequest) -> bool {
         && !live.is_gang()
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// Whether a job can yield a core to another after each subtask. A job with a time limit keeps its cores, or it
     /// could run out of time through no fault of its own.
-    pub(crate) fn can_yield_cores(self, id: JobId) -> bool {
+    pub(crate) fn can_yield_cores(&self, id: JobId) -> bool {
         let Some(live) = self.jobs.live(id) else { return false };
-        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        let Some(entry) = self.jobs.get(id) else { return false };
         can_yield_cores(live, &entry.resource_request)
     }
-}
 
-impl<'a> Queues<'a> {
     /// Predicts a job's time in ns for `cells` cells per core: from its own finished subtasks, else from earlier jobs
     /// of its kernel.
-    fn predict_ns(self, id: JobId, scheduling: &SchedulingInfo, cells: u64) -> Option<u64> {
+    fn predict_ns(&self, id: JobId, scheduling: &SchedulingInfo, cells: u64) -> Option<u64> {
         if scheduling.subtasks != 1
             && scheduling.longest > 0
-            && let Some(job) = self.tables.jobs().decoded_job(id)
+            && let Some(job) = self.decoded_job(id)
             && let Some(longest_ns) = job.cost_model().predict_ns(scheduling.longest)
         {
             return Some(mul_div(longest_ns, cells, scheduling.longest));
         }
-        self.tables.durable.history.predict_ns(scheduling.kernel, cells)
+        self.durable.history.predict_ns(scheduling.kernel, cells)
     }
 
     /// The duration of a whole job on at most this many cores.
-    pub(crate) fn job_duration(self, id: JobId, cores: u64) -> DurationEstimate {
-        let Some(entry) = self.tables.durable.jobs.get(&id) else {
-            let limit_ns =
-                self.tables.durable.allocations.get(&id).and_then(|held| held.request.time_limit_ns);
+    pub(crate) fn job_duration(&self, id: JobId, cores: u64) -> DurationEstimate {
+        let Some(entry) = self.jobs.get(id) else {
+            let limit_ns = self.durable.allocations.get(&id).and_then(|held| held.request.time_limit_ns);
             return DurationEstimate { predicted_ns: None, limit_ns };
         };
         let scheduling = &entry.resource_request.scheduling;
@@ -116,20 +113,20 @@ impl<'a> Queues<'a> {
     }
 
     /// The duration of a job's longest waiting subtask.
-    pub(crate) fn subtask_duration(self, id: JobId) -> DurationEstimate {
+    pub(crate) fn subtask_duration(&self, id: JobId) -> DurationEstimate {
         let mut length = self.common_subtask_duration(id);
-        length.limit_ns = self.tables.jobs().longest_task_limit_ns(id, length.limit_ns, false);
+        length.limit_ns = self.longest_task_limit_ns(id, length.limit_ns, false);
         length
     }
 
     /// The duration of a job's longest subtask, without the time limits that tasks have for themselves.
-    fn common_subtask_duration(self, id: JobId) -> DurationEstimate {
+    fn common_subtask_duration(&self, id: JobId) -> DurationEstimate {
         let mut length = DurationEstimate::default();
-        if let Some(entry) = self.tables.durable.jobs.get(&id) {
+        if let Some(entry) = self.jobs.get(id) {
             let scheduling = &entry.resource_request.scheduling;
             length.predicted_ns = self.predict_ns(id, scheduling, scheduling.longest);
         }
-        if let Some(job) = self.tables.jobs().decoded_job(id)
+        if let Some(job) = self.decoded_job(id)
             && let Some(limit_s) = job.spec().options.failure.subtask_time_s
             && limit_s > 0
         {
@@ -139,35 +136,35 @@ impl<'a> Queues<'a> {
     }
 
     /// When a job's time limit started to count; the current time if it has not.
-    pub(crate) fn time_limit_start(self, id: JobId) -> Tick {
-        let durable = &self.tables.durable;
+    pub(crate) fn time_limit_start(&self, id: JobId) -> Tick {
+        let durable = &self.durable;
         let started_at = match durable.allocations.get(&id) {
             Some(held) => held.started_at,
-            None => durable.jobs.get(&id).and_then(|entry| entry.started_at),
+            None => self.jobs.get(id).and_then(|entry| entry.started_at),
         };
-        started_at.unwrap_or(self.tables.queue_index.now())
+        started_at.unwrap_or(self.queue_index.now())
     }
 
     /// How long a job may keep the cores that it has or gets now; `None` if it has no limit.
-    pub(crate) fn time_left_ns(self, id: JobId) -> Option<u64> {
-        if self.tables.jobs().can_yield_cores(id) {
+    pub(crate) fn time_left_ns(&self, id: JobId) -> Option<u64> {
+        if self.can_yield_cores(id) {
             let of_array = self.common_subtask_duration(id).limit_ns;
-            let of_running = self.tables.jobs().longest_task_limit_ns(id, of_array, true)?;
-            return self.tables.jobs().longest_task_limit_ns(id, Some(of_running), false);
+            let of_running = self.longest_task_limit_ns(id, of_array, true)?;
+            return self.longest_task_limit_ns(id, Some(of_running), false);
         }
-        let limit_ns = time_limit_ns(&self.tables.durable.jobs.get(&id)?.resource_request)?;
-        Some(self.time_limit_start(id).saturating_add(limit_ns).saturating_sub(self.tables.queue_index.now()))
+        let limit_ns = time_limit_ns(&self.jobs.get(id)?.resource_request)?;
+        Some(self.time_limit_start(id).saturating_add(limit_ns).saturating_sub(self.queue_index.now()))
     }
 
     /// Adds when the resources of these jobs are expected to become free.
-    pub(crate) fn add_expected_releases(
-        self,
+    pub(crate) fn add_expected_releases<'a>(
+        &self,
         jobs: impl Iterator<Item = &'a JobId>,
         basis: EndBasis,
         all: &mut Vec<ExpectedRelease>,
     ) {
         for &id in jobs {
-            if self.tables.allocations.has_any(id) {
+            if self.allocations.has_any(id) {
                 self.add_releases_of_allocations(id, basis, all);
             } else {
                 self.add_releases_of_node_shares(id, basis, all);
@@ -176,28 +173,27 @@ impl<'a> Queues<'a> {
     }
 
     /// When a whole job on so many cores is expected to end.
-    fn expected_job_end(self, id: JobId, cores: u64, started_at: Tick, basis: EndBasis) -> Tick {
-        let now = self.tables.queue_index.now();
-        if self.tables.jobs().require_entry(id).is_none_or(|entry| entry.end.is_some()) {
+    fn expected_job_end(&self, id: JobId, cores: u64, started_at: Tick, basis: EndBasis) -> Tick {
+        let now = self.queue_index.now();
+        if self.jobs[id].end.is_some() {
             return now + 1;
         }
         self.job_duration(id, cores).by(basis).expected_end(started_at, now)
     }
 
-    fn add_releases_of_allocations(self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
-        let now = self.tables.queue_index.now();
-        let is_exclusive = self.tables.jobs().is_exclusive(id);
+    fn add_releases_of_allocations(&self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
+        let now = self.queue_index.now();
+        let is_exclusive = self.is_exclusive(id);
         let mut task_length = None;
-        for allocation in self.tables.allocations().of_job(id) {
+        for allocation in self.allocation_for_job(id) {
             let end = if allocation.target() == Some(Target::whole(id)) {
                 self.expected_job_end(id, u64::MAX, self.time_limit_start(id), basis)
             } else if let Some(number) = allocation.script_share()
-                && let Some(live) = self.tables.jobs.require_live(id)
-                && let Some(share) = live.node_shares.get(number)
+                && let Some(share) = self.jobs[id].live.node_shares.get(number)
             {
                 let mut length = *task_length.get_or_insert_with(|| self.common_subtask_duration(id));
                 if let Some(Target { subtask: Some(subtask), .. }) = allocation.target() {
-                    length.limit_ns = self.tables.jobs().task_limit_ns(id, subtask, length.limit_ns);
+                    length.limit_ns = self.task_limit_ns(id, subtask, length.limit_ns);
                 }
                 length.by(basis).expected_end(share.last_launch.unwrap_or(now), now)
             } else {
@@ -210,15 +206,15 @@ impl<'a> Queues<'a> {
         }
     }
 
-    fn add_releases_of_node_shares(self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
-        let now = self.tables.queue_index.now();
+    fn add_releases_of_node_shares(&self, id: JobId, basis: EndBasis, all: &mut Vec<ExpectedRelease>) {
+        let now = self.queue_index.now();
         // The queue index may still list a job that has just been forgotten.
-        let Some(live) = self.tables.jobs.live(id) else { return };
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return };
+        let Some(live) = self.jobs.live(id) else { return };
+        let Some(entry) = self.jobs.get(id) else { return };
         let is_exclusive = entry.resource_request.nodes.exclusive;
         let subtask_length = if can_yield_cores(live, &entry.resource_request) {
             let mut length = self.common_subtask_duration(id);
-            length.limit_ns = self.tables.jobs().longest_task_limit_ns(id, length.limit_ns, true);
+            length.limit_ns = self.longest_task_limit_ns(id, length.limit_ns, true);
             Some(length)
         } else {
             None
@@ -232,7 +228,7 @@ impl<'a> Queues<'a> {
                 None => job_end,
             };
             let mut devices = Vec::new();
-            if has_gres && let Some(pool) = self.tables.allocations().core_pool_for_job(id, share.node) {
+            if has_gres && let Some(pool) = self.core_pool_for_job(id, share.node) {
                 devices = pool.device_pool.devices_of_cores(&share.held_cores());
             }
             let amount = ResourceAmount::from_devices(share.core_count, share.memory_bytes, &devices);
@@ -244,8 +240,8 @@ impl<'a> Queues<'a> {
 /// Journals the run time of a job that has succeeded, for its kernel's next jobs. Short jobs are left
 /// out unless they correct a prediction: they measure mostly overhead.
 pub(crate) fn record_kernel_timing(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(entry) = tables.jobs().require_entry(id) else { return };
-    let Some(live) = tables.jobs.require_live(id) else { return };
+    let entry = &tables.jobs[id];
+    let live = &tables.jobs[id].live;
     let Some(started_at) = entry.started_at else { return };
     let Some(job) = &live.job else { return };
     let scheduling = &entry.resource_request.scheduling;

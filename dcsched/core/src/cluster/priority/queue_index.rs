@@ -429,7 +429,7 @@ pub(crate) fn on_policy_changed(
         tables.queue_index.keep_waiting_times(&old);
         let jobs: Vec<_> = tables.queue_index.jobs.ids().collect();
         for id in jobs {
-            if tables.admission().policy_hold_reason(id).is_some() {
+            if tables.policy_hold_reason(id).is_some() {
                 requests.push(Request::HoldBackIfWaiting(id));
             }
             requests.push(Request::RecheckHeldJob(id));
@@ -449,7 +449,7 @@ pub(crate) fn rebuild_queue_index(tables: &mut Tables, out: &mut Vec<ClusterActi
     tables.update_queue_index(out);
     for subqueue in 0..tables.queue_index.pending.subqueue_count() {
         let Some(head) = tables.queue_index.subqueue(subqueue).head else { continue };
-        let since = tables.queues().eligible_since(head.id);
+        let since = tables.eligible_since(head.id);
         tables.queue_index.pending.set_head_since(subqueue, since);
     }
     tables.queue_index.fair_share.mark_out_of_date();
@@ -497,6 +497,6 @@ pub(crate) fn refresh_priorities(tables: &mut Tables) {
 
 pub(super) fn update_subqueue_head(tables: &mut Tables, subqueue: usize) {
     let first = tables.queue_index.subqueue(subqueue).pending.first();
-    let head = first.and_then(|id| tables.queues().priority_key_in(id, subqueue));
+    let head = first.and_then(|id| tables.priority_key_in(id, subqueue));
     tables.queue_index.pending.set_head(subqueue, head);
 }

@@ -1,6 +1,6 @@
 //! The size of each queue, cached so that a submission does not look up every node.
 
-use crate::cluster::Queues;
+use crate::cluster::Tables;
 use crate::cluster::shape::or_unlimited;
 use dc_model::GresCounts;
 use dc_model::cluster::NodeSize;
@@ -61,20 +61,19 @@ impl QueueSize {
     }
 }
 
-impl<'a> Queues<'a> {
-    pub(crate) fn queue_size(self, queue: usize) -> &'a QueueSize {
-        let index = &self.tables.queue_index;
+impl Tables {
+    pub(crate) fn queue_size(&self, queue: usize) -> &QueueSize {
+        let index = &self.queue_index;
         let compute_all =
             || (0..index.policy().queues.len()).map(|queue| self.compute_queue_size(queue)).collect();
         &index.site.queue_sizes(compute_all)[queue]
     }
 
-    fn compute_queue_size(self, queue: usize) -> QueueSize {
+    fn compute_queue_size(&self, queue: usize) -> QueueSize {
         let mut node_sizes = Vec::new();
         let mut counts = BTreeMap::new();
-        let cores_max =
-            or_unlimited(self.tables.queue_index.policy().queues[queue].shape_rules.cores_per_node_max);
-        for size in self.nodes_in_queue(queue).filter_map(|id| self.tables.nodes().node_size(id)) {
+        let cores_max = or_unlimited(self.queue_index.policy().queues[queue].shape_rules.cores_per_node_max);
+        for size in self.nodes_in_queue(queue).filter_map(|id| self.node_size(id)) {
             node_sizes.push((size.cores.min(cores_max), size.mem_bytes));
             *counts.entry(size).or_insert(0) += 1;
         }

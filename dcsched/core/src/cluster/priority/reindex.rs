@@ -9,18 +9,18 @@ use super::pending_queues::{QueuePosition, Subqueue, UserOrder};
 use super::queue_index::{IndexedJob, SKIPPED_JOBS_MAX, update_subqueue_head};
 use crate::cluster::scheduling::licenses;
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::{ClusterAction, JobId, JobKind, Queues, Tables};
+use crate::cluster::{ClusterAction, JobId, JobKind, Tables};
 use std::cmp::Reverse;
 
-impl Queues<'_> {
+impl Tables {
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
-    fn load_of_job(self, id: JobId, subqueue: &Subqueue) -> JobLoad {
-        let tables = self.tables;
+    fn load_of_job(&self, id: JobId, subqueue: &Subqueue) -> JobLoad {
+        let tables = self;
         let is_unfinished = matches!(tables.jobs.live(id), Some(live) if live.ended_at.is_none());
         if !is_unfinished && !tables.allocations.has_any(id) {
             return JobLoad::default();
         }
-        let Some(entry) = tables.jobs().require_entry(id) else { return JobLoad::default() };
+        let entry = &tables.jobs[id];
         let request = &entry.resource_request;
         let is_nested = request.allocation.is_some() && !tables.allocations.has_any(id);
         let queued = QueuedAmounts::of_request(request, entry.record.len(), self.submitted_count(id, entry));
@@ -28,20 +28,19 @@ impl Queues<'_> {
         JobLoad { queued, held }
     }
 
-    fn submitted_count(self, id: JobId, entry: &JobEntry) -> u64 {
+    fn submitted_count(&self, id: JobId, entry: &JobEntry) -> u64 {
         if entry.kind != JobKind::Array {
             return 1;
         }
-        match self.tables.jobs().decoded_job(id) {
+        match self.decoded_job(id) {
             Some(job) => job.unfinished_count() as u64,
             None => entry.resource_request.scheduling.subtasks.into(),
         }
     }
 
-    fn held_load_of_job(self, id: JobId, subqueue: &Subqueue) -> HeldLoad {
-        let tables = self.tables;
+    fn held_load_of_job(&self, id: JobId, subqueue: &Subqueue) -> HeldLoad {
+        let tables = self;
         let index = &tables.queue_index;
-        let allocations = tables.allocations();
         let meter = JobMeter::in_queue(tables, id, subqueue.queue);
         let billed = meter.held();
         if billed.cores == 0 && !tables.allocations.has_own(id) {
@@ -50,19 +49,19 @@ impl Queues<'_> {
         let mut rates = UsageRates::new(billed, meter.weights, index.policy());
         if tables.allocations.has_any(id) && !tables.nodes.have_all_reported() {
             // Nodes that may be down count against limits, but are not charged.
-            let reported_cores = allocations.allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum();
+            let reported_cores = tables.allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum();
             rates = rates.part(reported_cores, billed.cores);
         }
         let mut amounts = if index.site().counts_all_devices() {
-            allocations.devices_held(id)
+            tables.devices_held(id)
         } else {
-            HeldAmounts { gpus: allocations.gpus_held(id), ..HeldAmounts::NONE }
+            HeldAmounts { gpus: tables.gpus_held(id), ..HeldAmounts::NONE }
         };
         amounts.cores = billed.cores;
         amounts.mem_bytes = billed.mem_bytes;
-        amounts.runs = allocations.runs_held(id);
+        amounts.runs = tables.runs_held(id);
         if index.site().counts_nodes() {
-            amounts.nodes = allocations.cores_held_by_node(id).len() as u64;
+            amounts.nodes = tables.cores_held_by_node(id).len() as u64;
         }
         let mut budget_claim = BudgetClaim::default();
         if billed.cores > 0
@@ -74,24 +73,19 @@ impl Queues<'_> {
         HeldLoad { amounts, rates, budget_claim }
     }
 
-    fn position_of_job(self, id: JobId, load: &JobLoad) -> QueuePosition {
-        let jobs = self.tables.jobs();
+    fn position_of_job(&self, id: JobId, load: &JobLoad) -> QueuePosition {
         if load.queued.jobs == 0 {
             return QueuePosition::NotPending;
         }
-        if !self.tables.jobs.is_pending(id) {
-            return if jobs.is_held_back(id) { QueuePosition::HeldBack } else { QueuePosition::NotPending };
+        if !self.jobs.is_pending(id) {
+            return if self.is_held_back(id) { QueuePosition::HeldBack } else { QueuePosition::NotPending };
         }
-        match jobs.allocation_of(id) {
-            Some(allocation) if self.tables.allocations().is_inside_allocation(id) => {
-                QueuePosition::InAllocation(allocation)
-            }
+        match self.allocation_of(id) {
+            Some(allocation) if self.is_inside_allocation(id) => QueuePosition::InAllocation(allocation),
             _ => QueuePosition::InSubqueue,
         }
     }
-}
 
-impl Tables {
     /// Brings the queue index up to date with all jobs that are marked as changed.
     pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
         while let Some(id) = self.jobs.pop_changed() {
@@ -116,7 +110,7 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
         // The job has started in one of its queues, or waits in all of them again.
         Some(old)
             if old.is_queue_undecided.is_some()
-                && old.is_queue_undecided != Some(tables.jobs().is_queue_undecided(id)) =>
+                && old.is_queue_undecided != Some(tables.is_queue_undecided(id)) =>
         {
             update_indexed_job(tables, id, old, &JobLoad::default(), QueuePosition::NotPending, out);
             new_indexed_job(tables, id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new })
@@ -129,15 +123,15 @@ fn reindex_job(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     };
     // A job that has been forgotten stays out of the index.
     let Some(old) = indexed else { return };
-    let load = tables.queues().load_of_job(id, tables.queue_index.subqueue(old.subqueue));
-    let position = tables.queues().position_of_job(id, &load);
+    let load = tables.load_of_job(id, tables.queue_index.subqueue(old.subqueue));
+    let position = tables.position_of_job(id, &load);
     if load.queued != old.queued || position != old.position || load.held != tables.queue_index.held_load(id)
     {
         update_indexed_job(tables, id, old, &load, position, out);
     }
     if tables.queue_index.site().counts_nodes() && load.held.amounts.cores > 0 {
-        let cores_by_node = tables.allocations().cores_held_by_node(id);
-        let attracting = tables.rules().reservations_open_to(id, tables.queue_index.subqueue(old.subqueue));
+        let cores_by_node = tables.cores_held_by_node(id);
+        let attracting = tables.reservations_open_to(id, tables.queue_index.subqueue(old.subqueue));
         tables.queue_index.update_nodes(id, old.subqueue, cores_by_node, &attracting);
     }
 }
@@ -194,15 +188,15 @@ fn update_indexed_job(
 }
 
 fn new_indexed_job(tables: &mut Tables, id: JobId) -> Option<IndexedJob> {
-    let entry = tables.durable.jobs.get(&id)?;
+    let entry = tables.jobs.get(id)?;
     let request = &entry.resource_request;
-    let is_step = matches!(tables.jobs().allocation_of(id), Some(outer) if outer != id);
+    let is_step = matches!(tables.allocation_of(id), Some(outer) if outer != id);
     let order = UserOrder { top_rank: Reverse(request.top_rank), nice: request.nice };
     let mut is_queue_undecided = None;
     let mut subqueues = Vec::new();
     if !request.policy().queues.is_empty() {
-        is_queue_undecided = Some(tables.jobs().is_queue_undecided(id));
-        for queue in tables.admission().candidate_queues(id) {
+        is_queue_undecided = Some(tables.is_queue_undecided(id));
+        for queue in tables.candidate_queues(id) {
             subqueues.push(tables.queue_index.ensure_subqueue_in(queue, entry.uid, request));
         }
     }

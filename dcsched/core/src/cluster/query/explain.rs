@@ -16,8 +16,8 @@ impl Status<'_> {
     pub fn pending_reason_text(self, id: JobId) -> String {
         let tables = self.tables;
         let Some(live) = tables.jobs.live(id) else { return String::new() };
-        let Some(entry) = tables.durable.jobs.get(&id) else { return String::new() };
-        if live.ended_at.is_none() && tables.jobs().is_suspended(id) {
+        let Some(entry) = tables.jobs.get(id) else { return String::new() };
+        if live.ended_at.is_none() && tables.is_suspended(id) {
             let outer = entry.resource_request.allocation.unwrap_or(id);
             return format!("suspended: an operator's dcctl continue {outer} lets it go on");
         }
@@ -52,7 +52,7 @@ impl Status<'_> {
         if let Some(claim) = self.preemption.preemption_wait_text(tables, id) {
             return claim;
         }
-        if let Some(rule) = tables.rules().blocking_rule_text(id) {
+        if let Some(rule) = tables.blocking_rule_text(id) {
             return rule;
         }
         if let Some(nodes) = self.power.awaited_nodes_text(tables, id) {
@@ -60,18 +60,16 @@ impl Status<'_> {
         }
         if tables.jobs.is_undecoded(id)
             && tables.pass.backfill_of(id).is_none()
-            && tables.durable.nodes.keys().any(|node| tables.nodes().is_node_usable(*node))
-            && let Some(first) = tables.queues().job_ahead_of(id)
+            && tables.durable.nodes.keys().any(|node| tables.is_node_usable(*node))
+            && let Some(first) = tables.job_ahead_of(id)
         {
             return format!("waits for its turn: job {first} and others are before it");
         }
         if live.core_demand().cores == 0 && live.job.is_some() {
-            let text =
-                aftercorr::aftercorr_wait_text(tables, id).or_else(|| tables.jobs().held_tasks_text(id));
+            let text = aftercorr::aftercorr_wait_text(tables, id).or_else(|| tables.held_tasks_text(id));
             return text.unwrap_or_default();
         }
-        node_wait_text(tables, id, live, &entry.resource_request, self.audience)
-            + &tables.rules().core_caps_text(id)
+        node_wait_text(tables, id, live, &entry.resource_request, self.audience) + &tables.core_caps_text(id)
     }
 
     /// Describes a job's state, cores and pending reason in several lines.
@@ -80,7 +78,7 @@ impl Status<'_> {
         let Some(live) = self.tables.jobs.live(id) else {
             return format!("no job has the number {id}\n");
         };
-        let nodes = self.tables.allocations().nodes_in_use(id);
+        let nodes = self.tables.nodes_in_use(id);
         let mut text = match live.state().map(|state| state.phase()) {
             None => format!("job {id} has not begun\n"),
             Some(JobPhase::Ended(status)) => format!("job {id} has ended with status {status}\n"),
@@ -92,10 +90,10 @@ impl Status<'_> {
             ),
         };
         for (node, cores) in &nodes {
-            text += &format!("  {}: {}\n", self.tables.nodes().node_name(*node), count(*cores, "core"));
+            text += &format!("  {}: {}\n", self.tables.node_name(*node), count(*cores, "core"));
         }
         for (node, (_, why)) in &live.faults().refused_by {
-            let name = self.tables.nodes().node_name(*node);
+            let name = self.tables.node_name(*node);
             let why = self.audience.private_reason(why);
             text += &format!(
                 "{name} could not run it, and is not asked again before it is resumed or its dcd restarts: {why}\n"
@@ -103,7 +101,7 @@ impl Status<'_> {
         }
         let demand = live.core_demand();
         // A script's own demand is the one core that it is launched on.
-        if live.ended_at.is_none() && demand.cores > 0 && self.tables.placement().shape_demand(id).is_none() {
+        if live.ended_at.is_none() && demand.cores > 0 && self.tables.shape_demand(id).is_none() {
             let cores = count(demand.cores, if nodes.is_empty() { "core" } else { "more core" });
             text += &match demand.piece {
                 ..2 => format!("it has work for {cores}\n"),
@@ -113,13 +111,13 @@ impl Status<'_> {
                 piece => format!("it has work for {cores}, and needs {piece} of them on one node\n"),
             };
         }
-        text.extend(self.tables.rules().explain_priority(id));
+        text.extend(self.tables.explain_priority(id));
         text += &self.preemption.explain_preemption(self.tables, id);
         text += &self.moves.explain_moves(self.tables, id);
         let reason = self.pending_reason_text(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");
-            text.extend(self.tables.rules().latest_start_text(id));
+            text.extend(self.tables.latest_start_text(id));
         }
         text
     }
@@ -127,9 +125,9 @@ impl Status<'_> {
     /// Describes a node's state, reservations and jobs in several lines.
     #[must_use]
     pub fn explain_node(self, id: NodeId) -> String {
-        let Some(node) = self.tables.nodes().get(id) else { return format!("no node has the number {id}\n") };
+        let Some(node) = self.tables.node(id) else { return format!("no node has the number {id}\n") };
         let (all, used) = node.total_and_used_cores();
-        let state = self.tables.nodes().shown_node_state(id).unwrap_or(node.state);
+        let state = self.tables.shown_node_state(id).unwrap_or(node.state);
         let mut text = format!(
             "{} is {}: jobs have {used} of its {}\n",
             node.name(),
@@ -156,18 +154,17 @@ impl Status<'_> {
                  start dcd there; dcd doctor checks the host\n"
             }
         }
-        text += &self.tables.rules().explain_node_reservations(id);
+        text += &self.tables.explain_node_reservations(id);
         for job in node.jobs() {
             if let Some(live) = self.tables.jobs.live(job) {
-                let cores =
-                    match self.tables.allocations().allocation_cores(job).find(|(node, _)| *node == id) {
-                        Some((_, cores)) => cores,
-                        None => live.node_shares.cores_on(id),
-                    };
+                let cores = match self.tables.allocation_cores(job).find(|(node, _)| *node == id) {
+                    Some((_, cores)) => cores,
+                    None => live.node_shares.cores_on(id),
+                };
                 text += &format!("job {job} has {} there\n", count(cores, "core"));
             }
         }
-        for job in self.tables.nodes().completing_jobs(id) {
+        for job in self.tables.completing_jobs(id) {
             text += &format!("job {job} keeps its cores until its epilog ends\n");
         }
         text + &self.moves.explain_moves_off_node(self.tables, id)
@@ -182,9 +179,8 @@ fn node_wait_text(
     resource_request: &ResourceRequest,
     audience: Audience,
 ) -> String {
-    let nodes = tables.nodes();
     let all = tables.durable.nodes.keys().copied();
-    let mut eligible: Vec<NodeId> = all.filter(|node| nodes.is_node_usable_for(id, *node)).collect();
+    let mut eligible: Vec<NodeId> = all.filter(|node| tables.is_node_usable_for(id, *node)).collect();
     if eligible.is_empty() {
         return no_usable_node_text(tables, id, resource_request);
     }
@@ -193,27 +189,27 @@ fn node_wait_text(
         _ => &resource_request.nodes,
     };
     eligible.retain(|node| {
-        request.allows_node(nodes.node_name(*node))
-            && tables.rules().is_node_in_job_queue(id, *node)
-            && tables.rules().meets_constraint(id, *node)
+        request.allows_node(tables.node_name(*node))
+            && tables.is_node_in_job_queue(id, *node)
+            && tables.meets_constraint(id, *node)
     });
     if eligible.is_empty() {
         return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them"
             .to_owned();
     }
-    let refuser = eligible.iter().copied().find(|node| nodes.has_node_refused(*node, id));
-    eligible.retain(|node| !nodes.has_node_refused(*node, id));
+    let refuser = eligible.iter().copied().find(|node| tables.has_node_refused(*node, id));
+    eligible.retain(|node| !tables.has_node_refused(*node, id));
     if let Some(node) = refuser
-        && (eligible.is_empty() || !tables.placement().has_enough_other_nodes(id, |_| true))
+        && (eligible.is_empty() || !tables.has_enough_other_nodes(id, |_| true))
         && let Some(why) = refusal_text(live, node, audience)
     {
-        return format!("{} cannot run it: {why}", nodes.node_name(node));
+        return format!("{} cannot run it: {why}", tables.node_name(node));
     }
-    if let Some((_, reason)) = tables.admission().lowered_maximum_reason(id) {
+    if let Some((_, reason)) = tables.lowered_maximum_reason(id) {
         return reason;
     }
-    if let Some(demand) = tables.placement().shape_demand(id)
-        && !tables.allocations().is_inside_allocation(id)
+    if let Some(demand) = tables.shape_demand(id)
+        && !tables.is_inside_allocation(id)
     {
         let mut shortage = shape_shortage_text(tables, &demand, &eligible);
         if let Some(rule) = &demand.nearness {
@@ -221,9 +217,9 @@ fn node_wait_text(
         }
         return format!("waits for {shortage}{}", turn_suffix(tables, id));
     }
-    let shortage = tables.placement().gres_shortage_text(id, &eligible);
+    let shortage = tables.gres_shortage_text(id, &eligible);
     if let Some(reason) = shortage.or_else(|| memory_shortage_text(tables, id, &eligible)) {
-        return reason + &tables.rules().backfill_reservation_text(id).unwrap_or_default();
+        return reason + &tables.backfill_reservation_text(id).unwrap_or_default();
     }
     core_shortage_text(tables, id, live, request, &eligible)
 }
@@ -234,12 +230,12 @@ fn refusal_text(live: &LiveJob, node: NodeId, audience: Audience) -> Option<Stri
 }
 
 fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) -> String {
-    if !tables.durable.nodes.keys().any(|node| tables.nodes().will_node_return(*node)) {
+    if !tables.durable.nodes.keys().any(|node| tables.will_node_return(*node)) {
         return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
     }
-    if let Some(demand) = tables.placement().shape_demand(id)
+    if let Some(demand) = tables.shape_demand(id)
         && let Some(subqueue) = tables.queue_index.subqueue_of(id)
-        && let Err(refusal) = tables.admission().shape_on_idle_nodes(request, &demand, subqueue.queue)
+        && let Err(refusal) = tables.shape_on_idle_nodes(request, &demand, subqueue.queue)
     {
         return refusal;
     }
@@ -248,10 +244,10 @@ fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) ->
 
 /// A suffix for a job's pending reason: its backfill reservation, or else a job that is before it.
 fn turn_suffix(tables: &Tables, id: JobId) -> String {
-    if let Some(text) = tables.rules().backfill_reservation_text(id) {
+    if let Some(text) = tables.backfill_reservation_text(id) {
         return text;
     }
-    match tables.queues().job_ahead_of(id) {
+    match tables.job_ahead_of(id) {
         Some(first) => format!("; job {first} is before it"),
         None => String::new(),
     }
@@ -274,7 +270,7 @@ fn core_shortage_text(
     }
     let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live(*node));
     let free = live_nodes.filter(|node| node.cores.free_count() >= demand.piece).count();
-    let needed = request.nodes_min.min(tables.placement().nodes_needed(id));
+    let needed = request.nodes_min.min(tables.nodes_needed(id));
     let piece = count(demand.piece.max(1), "free core");
     if needed as usize > free {
         let verb = if free == 1 { "has" } else { "have" };
@@ -283,7 +279,7 @@ fn core_shortage_text(
     if free == 0 {
         return format!("waits for {piece} on a node");
     }
-    match tables.queues().job_ahead_of(id) {
+    match tables.job_ahead_of(id) {
         Some(first) => format!("waits for its turn: job {first} is before it"),
         None => "waits for cores".to_owned(),
     }
@@ -325,8 +321,8 @@ fn shape_shortage_text(tables: &Tables, demand: &ShapeDemand, nodes: &[NodeId]) 
 fn memory_shortage_text(tables: &Tables, id: JobId, nodes: &[NodeId]) -> Option<String> {
     let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live(*node));
     let most = live_nodes.map(|live| live.cores.memory_free_bytes()).max()?;
-    let bytes = tables.jobs().requested_memory_bytes(id);
-    if bytes <= most || tables.allocations().is_inside_allocation(id) {
+    let bytes = tables.requested_memory_bytes(id);
+    if bytes <= most || tables.is_inside_allocation(id) {
         return None;
     }
     Some(format!("waits for {} of memory on a node", format_size(bytes)))

@@ -18,9 +18,7 @@ use super::moves::drain::MovingDrains;
 use super::nodes::downtime::JobDowntimes;
 use super::power::PowerSaving;
 use super::preemption::claims::PreemptionState;
-use super::{
-    Admission, Allocations, Cluster, JobId, Jobs, NodeId, Nodes, Placement, Queues, SiteRules, Tables,
-};
+use super::{Cluster, JobId, NodeId, Tables};
 use crate::cluster::Refusal;
 use dc_model::cluster::query::privacy::Audience;
 use dc_model::{SubtaskId, Tick};
@@ -44,9 +42,7 @@ impl Status<'_> {
     pub fn shown_to(self, audience: Audience) -> Self {
         Self { audience, ..self }
     }
-}
 
-impl Status<'_> {
     /// Whether a job may be stalled by a fault, so that its run time does not advance.
     #[must_use]
     pub fn may_be_stalled(self, now: Tick, id: JobId) -> bool {
@@ -73,6 +69,11 @@ impl Status<'_> {
 
 impl Cluster {
     #[must_use]
+    pub fn tables(&self) -> &Tables {
+        &self.tables
+    }
+
+    #[must_use]
     pub fn status(&self) -> Status<'_> {
         let Self { tables, dependencies, preemption, moves, power, downtime, deferred_ends, .. } = self;
         Status {
@@ -85,40 +86,5 @@ impl Cluster {
             deferred_ends,
             audience: Audience::Everyone,
         }
-    }
-
-    #[must_use]
-    pub fn jobs(&self) -> Jobs<'_> {
-        self.tables.jobs()
-    }
-
-    #[must_use]
-    pub fn nodes(&self) -> Nodes<'_> {
-        self.tables.nodes()
-    }
-
-    #[must_use]
-    pub fn allocations(&self) -> Allocations<'_> {
-        self.tables.allocations()
-    }
-
-    #[must_use]
-    pub fn queues(&self) -> Queues<'_> {
-        self.tables.queues()
-    }
-
-    #[must_use]
-    pub fn rules(&self) -> SiteRules<'_> {
-        self.tables.rules()
-    }
-
-    #[must_use]
-    pub fn placement(&self) -> Placement<'_> {
-        self.tables.placement()
-    }
-
-    #[must_use]
-    pub fn admission(&self) -> Admission<'_> {
-        self.tables.admission()
     }
 }

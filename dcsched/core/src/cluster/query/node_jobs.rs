@@ -1,26 +1,26 @@
 //! Which jobs have resources of a node, and what they have there.
 
-use crate::cluster::{JobId, JobView, NodeId, Nodes, Tables};
+use crate::cluster::{JobId, JobView, NodeId, Tables};
 use dc_model::cluster::node_jobs::JobOnNode;
 use dc_model::node::gres::gpu_indices;
 use dc_model::wire::ScriptMemory;
 use dc_model::{CpuSet, GresDevice, SubtaskId};
 
-impl Nodes<'_> {
+impl Tables {
     /// The memory that each job has of a node, in bytes. That of steps is part of their script's.
     #[must_use]
-    pub fn memory_bookings(self, node: NodeId) -> Vec<(dc_model::JobUuid, u64)> {
-        let tables = self.tables;
+    pub fn memory_bookings(&self, node: NodeId) -> Vec<(dc_model::JobUuid, u64)> {
+        let tables = self;
         let mut bookings = Vec::new();
         for &id in tables.nodes.live(node).into_iter().flat_map(|live| &live.jobs) {
-            let Some(view) = tables.jobs().get(id) else { continue };
+            let Some(view) = tables.job(id) else { continue };
             let Some(live) = tables.jobs.live(id) else { continue };
-            if tables.jobs().allocation_of(id).unwrap_or(id) != id {
+            if tables.allocation_of(id).unwrap_or(id) != id {
                 continue;
             }
             let shares = live.node_shares.iter().filter(|(_, share)| share.node == node);
             let of_ranks: u64 = shares.map(|(_, share)| share.memory_bytes).sum();
-            let of_allocations = tables.allocations().allocation_memory_on(id, node);
+            let of_allocations = tables.allocation_memory_on(id, node);
             bookings.push((view.uuid(), of_ranks.max(of_allocations)));
         }
         bookings
@@ -28,14 +28,14 @@ impl Nodes<'_> {
 
     /// The jobs, allocations and tasks of arrays on a node, in the order of the jobs' starts.
     #[must_use]
-    pub fn jobs_on_node(self, node: NodeId) -> Vec<JobOnNode> {
-        let tables = self.tables;
+    pub fn jobs_on_node(&self, node: NodeId) -> Vec<JobOnNode> {
+        let tables = self;
         let Some(live) = tables.nodes.live(node) else { return Vec::new() };
         let mut views = Vec::new();
         for &id in &live.jobs {
-            let is_outermost = tables.jobs().allocation_of(id).unwrap_or(id) == id;
+            let is_outermost = tables.allocation_of(id).unwrap_or(id) == id;
             if is_outermost
-                && let Some(view) = tables.jobs().get(id)
+                && let Some(view) = tables.job(id)
                 && view.status().is_none()
             {
                 views.push(view);
@@ -55,10 +55,10 @@ impl Nodes<'_> {
 
     /// All nodes of a job that is on `node`, beginning with the one where its script or first rank runs.
     #[must_use]
-    pub fn nodes_of_listed_job(self, job: &JobOnNode, node: NodeId) -> Vec<NodeId> {
-        let tables = self.tables;
+    pub fn nodes_of_listed_job(&self, job: &JobOnNode, node: NodeId) -> Vec<NodeId> {
+        let tables = self;
         let id = JobId(job.id);
-        let Some(view) = tables.jobs().get(id) else { return Vec::new() };
+        let Some(view) = tables.job(id) else { return Vec::new() };
         if !view.is_script() {
             return view
                 .job()
@@ -68,11 +68,11 @@ impl Nodes<'_> {
                 .map(NodeId)
                 .collect();
         }
-        let first = match tables.jobs().placement_of(id, job.task) {
+        let first = match tables.placement_of(id, job.task) {
             Some(placement) => NodeId(placement.node),
             None => node,
         };
-        tables.allocations().nodes_of_task_with_lost(id, job.task, first)
+        tables.nodes_of_task_with_lost(id, job.task, first)
     }
 }
 
@@ -83,8 +83,8 @@ fn shares_on_node(tables: &Tables, id: JobId, node: NodeId) -> impl Iterator<Ite
 
 fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<JobOnNode> {
     let job = view.job()?;
-    let pool = &tables.nodes.require_live(node)?.cores;
-    let shares = &tables.jobs.require_live(view.id)?.node_shares;
+    let pool = &tables.nodes[node].cores;
+    let shares = &tables.jobs[view.id].live.node_shares;
     let mut cores = Vec::new();
     let mut devices = Vec::new();
     let mut mem_bytes = 0;
@@ -98,10 +98,8 @@ fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<Jo
     }
     let gpus = gpu_indices(&devices);
     if job.max_need().mem_bytes == 0 {
-        mem_bytes = tables
-            .allocations()
-            .queue_memory_max(view.id, node, cores.len() as u32, gpus.len() as u64)
-            .unwrap_or(0);
+        mem_bytes =
+            tables.queue_memory_max(view.id, node, cores.len() as u32, gpus.len() as u64).unwrap_or(0);
     }
     let cpus = pool.cpus_of(&cores);
     if cpus.is_empty() {
@@ -122,9 +120,9 @@ fn ranks_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Option<Jo
 fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<JobOnNode> {
     let id = view.id;
     let describe = |task: Option<u32>, run: u32, cpus: &CpuSet, devices: &[GresDevice]| {
-        let bound = || tables.allocations().bound_cpus_of_script(id, task, node);
+        let bound = || tables.bound_cpus_of_script(id, task, node);
         let task_key = task.map(|index| ScriptMemory::task_key(index, &bound()));
-        let bytes = tables.allocations().script_memory_limit(id, task, node);
+        let bytes = tables.script_memory_limit(id, task, node);
         let script_memory = Some(ScriptMemory { script: view.uuid(), task_key, bytes });
         JobOnNode {
             id: id.0,
@@ -135,7 +133,7 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
             gpus: gpu_indices(devices),
             mem_bytes: 0,
             script_memory,
-            number: view.number_of(tables.jobs().decoded_array(id), task),
+            number: view.number_of(tables.decoded_array(id), task),
             addresses: Vec::new(),
         }
     };
@@ -146,8 +144,8 @@ fn scripts_on_node(tables: &Tables, view: &JobView<'_>, node: NodeId) -> Vec<Job
         Some(describe(Some(index), job.durable().subtasks.get(subtask.index())?.attempt.0, cpus, devices))
     };
     let mut tasks = Vec::new();
-    if tables.allocations().uses_allocations(id) {
-        for allocation in tables.allocations().of_job(id) {
+    if tables.uses_allocations(id) {
+        for allocation in tables.allocation_for_job(id) {
             if let Some(held) = allocation.holding(node)
                 && let Some(target) = allocation.target()
                 && !allocation.is_ending()

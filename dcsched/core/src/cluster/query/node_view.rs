@@ -2,7 +2,7 @@
 
 use crate::cluster::state::entries::NodeRecord;
 use crate::cluster::state::live_node::LiveNode;
-use crate::cluster::{JobId, NodeId, Nodes, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{NodeSize, NodeState};
 use dc_model::{GresCounts, Tick, Topology};
@@ -60,7 +60,7 @@ impl<'a> NodeView<'a> {
 
     /// Whether an exclusive job keeps all others off the node, also off the cores and devices that it does not use.
     fn is_held_whole(&self) -> bool {
-        matches!(self.tables.nodes().sole_job_on(self.id), Some(job) if self.tables.allocations().holds_whole_nodes(job))
+        matches!(self.tables.sole_job_on(self.id), Some(job) if self.tables.holds_whole_nodes(job))
     }
 
     /// The node's total number of cores, and how many are allocated.
@@ -145,44 +145,44 @@ impl<'a> NodeView<'a> {
     }
 }
 
-impl<'a> Nodes<'a> {
+impl Tables {
     /// All nodes that were ever seen, by number.
-    pub fn all(self) -> impl Iterator<Item = NodeView<'a>> + 'a {
-        self.tables.durable.nodes.keys().filter_map(move |id| self.get(*id))
+    pub fn all_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
+        self.durable.nodes.keys().filter_map(move |id| self.node(*id))
     }
 
     /// The nodes that were up before the scheduler's restart, and have neither reported nor been lost since.
     #[must_use]
-    pub fn unreported_nodes(self) -> &'a BTreeSet<NodeId> {
-        self.tables.nodes.unreported()
+    pub fn unreported_nodes(&self) -> &BTreeSet<NodeId> {
+        self.nodes.unreported()
     }
 
     #[must_use]
-    pub fn get(self, id: NodeId) -> Option<NodeView<'a>> {
-        let node_record = self.tables.durable.nodes.get(&id)?;
+    pub fn node(&self, id: NodeId) -> Option<NodeView<'_>> {
+        let node_record = self.durable.nodes.get(&id)?;
         Some(NodeView {
             id,
             state: self.node_state(id),
             node_record,
-            live: self.tables.nodes.live(id),
-            tables: self.tables,
+            live: self.nodes.live(id),
+            tables: self,
         })
     }
 
     #[must_use]
-    pub fn node_by_name(self, name: &str) -> Option<NodeId> {
-        self.tables.durable.node_by_name.get(name).copied()
+    pub fn node_by_name(&self, name: &str) -> Option<NodeId> {
+        self.durable.node_by_name.get(name).copied()
     }
 
     /// When a node's work is reassigned, unless a heartbeat comes first.
     #[must_use]
-    pub fn lease_expiry(self, id: NodeId) -> Option<Tick> {
-        self.tables.nodes.leases().expiry_of(id)
+    pub fn lease_expiry(&self, id: NodeId) -> Option<Tick> {
+        self.nodes.leases().expiry_of(id)
     }
 
     /// A node's name, for messages.
-    pub(crate) fn node_name(self, node: NodeId) -> &'a str {
-        match self.tables.durable.nodes.get(&node) {
+    pub(crate) fn node_name(&self, node: NodeId) -> &str {
+        match self.durable.nodes.get(&node) {
             Some(node_record) => &node_record.name,
             None => "a node",
         }

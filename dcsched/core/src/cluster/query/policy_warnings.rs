@@ -1,14 +1,14 @@
 //! Mistakes in a site's policy that only its nodes, or several of its rules together, can show.
 
-use crate::cluster::SiteRules;
+use crate::cluster::Tables;
 use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::scheduling::core_caps::{ReservedCores, most_reserved_at_once};
 use dc_model::cluster::{LimitResource, Limits, MemoryRequest};
 use std::collections::BTreeSet;
 
-impl SiteRules<'_> {
+impl Tables {
     #[must_use]
-    pub fn policy_warnings(self) -> Vec<String> {
+    pub fn policy_warnings(&self) -> Vec<String> {
         let mut warnings = self.unknown_gpu_types();
         warnings.extend(self.overbooked_node());
         warnings.extend(self.qos_that_queues_overrule());
@@ -16,8 +16,8 @@ impl SiteRules<'_> {
         warnings
     }
 
-    fn qos_that_queues_overrule(self) -> Option<String> {
-        let policy = self.tables.queue_index.policy();
+    fn qos_that_queues_overrule(&self) -> Option<String> {
+        let policy = self.queue_index.policy();
         let queue = &policy.queues.iter().find(|queue| !queue.preempts.is_empty())?.name;
         let qos = &policy.qos.iter().find(|qos| !qos.preempts.is_empty())?.name;
         Some(format!(
@@ -25,8 +25,8 @@ impl SiteRules<'_> {
         ))
     }
 
-    fn memory_limit_without_default(self) -> Option<String> {
-        let policy = self.tables.queue_index.policy();
+    fn memory_limit_without_default(&self) -> Option<String> {
+        let policy = self.queue_index.policy();
         policy
             .all_limits()
             .flat_map(Limits::iter)
@@ -36,10 +36,10 @@ impl SiteRules<'_> {
     }
 
     /// A limit on a misspelt type holds nothing back.
-    fn unknown_gpu_types(self) -> Vec<String> {
-        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
+    fn unknown_gpu_types(&self) -> Vec<String> {
+        let gpu_types = &self.queue_index.policy().limited_gpu_types;
         let mut offered = HeldAmounts::NONE;
-        for size in self.tables.nodes().all().filter_map(|node| node.size()) {
+        for size in self.all_nodes().filter_map(|node| node.size()) {
             offered.add(&HeldAmounts::of_devices(&size.devices, gpu_types));
         }
         let mut warnings = Vec::new();
@@ -52,12 +52,12 @@ impl SiteRules<'_> {
     }
 
     /// Reservations keep their cores from each other too, so jobs of their full size would wait on an idle node.
-    fn overbooked_node(self) -> Option<String> {
-        let index = &self.tables.queue_index;
+    fn overbooked_node(&self) -> Option<String> {
+        let index = &self.queue_index;
         let reservations = &index.policy().operator_reservations;
         let mut checked = BTreeSet::new();
-        for node in self.tables.nodes.all_live().keys() {
-            let Some(size) = self.tables.nodes().node_size(*node) else { continue };
+        for node in self.nodes.all_live().keys() {
+            let Some(size) = self.node_size(*node) else { continue };
             let has_part = |at: &usize| {
                 reservations[*at].cores.is_some() && self.is_node_selected(&reservations[*at].nodes, *node)
             };
@@ -76,7 +76,7 @@ impl SiteRules<'_> {
             }
             let reserved = most_reserved_at_once(times.iter().copied());
             if reserved > size.cores {
-                let name = self.tables.nodes().node_name(*node);
+                let name = self.node_name(*node);
                 return Some(format!(
                     "reservations overlap with {reserved} cores of {name}, which has {}: their jobs get fewer than reserved",
                     size.cores

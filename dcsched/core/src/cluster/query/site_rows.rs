@@ -2,7 +2,7 @@
 
 use super::status::display_duration;
 use crate::cluster::priority::limit_table::JobGroup;
-use crate::cluster::{ShapeRules, SiteRules};
+use crate::cluster::{ShapeRules, Tables};
 use dc_model::cluster::{
     AccountUsage, BudgetRow, LimitResource, LimitTable, QosRow, QueueRow, QueueRulesRow, ShareRow, SiteStatus,
 };
@@ -11,17 +11,17 @@ fn whole_hours(minutes: u64) -> u64 {
     minutes.div_ceil(60)
 }
 
-impl SiteRules<'_> {
+impl Tables {
     #[must_use]
-    pub fn queue_rows(self) -> Vec<QueueRow> {
-        let index = &self.tables.queue_index;
+    pub fn queue_rows(&self) -> Vec<QueueRow> {
+        let index = &self.queue_index;
         let mut rows = Vec::new();
         for (at, queue) in index.policy().queues.iter().enumerate() {
-            let nodes = self.tables.queues().nodes_in_queue(at);
+            let nodes = self.nodes_in_queue(at);
             let counter = index.limits().of_group(JobGroup::Queue(at));
             rows.push(QueueRow {
                 name: queue.name.clone(),
-                nodes: nodes.map(|node| self.tables.nodes().node_name(node).to_owned()).collect(),
+                nodes: nodes.map(|node| self.node_name(node).to_owned()).collect(),
                 priority: queue.priority,
                 opens_ms: self.time_until(index.calendar().queue_opens_at(at, index.now())).ms,
                 time_default_ms: queue.time_default_ns.map(|ns| display_duration(ns).ms),
@@ -35,8 +35,8 @@ impl SiteRules<'_> {
 
     /// Returns the rows of the fair-share list: each account, followed by its users that have had a job.
     #[must_use]
-    pub fn fair_share_rows(self) -> Vec<ShareRow> {
-        let index = &self.tables.queue_index;
+    pub fn fair_share_rows(&self) -> Vec<ShareRow> {
+        let index = &self.queue_index;
         let mut rows = Vec::new();
         for (at, account) in index.policy().accounts.iter().enumerate() {
             let parent = index.policy().accounts[account.parent].name.clone();
@@ -64,20 +64,20 @@ impl SiteRules<'_> {
 
     /// The number of unfinished jobs that name an operator's reservation, given by its index in the policy.
     #[must_use]
-    pub fn reservation_job_count(self, reservation: usize) -> u64 {
-        self.tables.queue_index.limits().of_group(JobGroup::Reservation(reservation)).queued.jobs
+    pub fn reservation_job_count(&self, reservation: usize) -> u64 {
+        self.queue_index.limits().of_group(JobGroup::Reservation(reservation)).queued.jobs
     }
 
     /// The site's features, QOS, licenses and GPU usage. Reservations are left empty: the core knows no dates and no
     /// user names.
     #[must_use]
-    pub fn site_info(self) -> SiteStatus {
-        let index = &self.tables.queue_index;
+    pub fn site_info(&self) -> SiteStatus {
+        let index = &self.queue_index;
         let policy = index.policy();
-        let all_names = self.tables.durable.node_by_name.keys();
+        let all_names = self.durable.node_by_name.keys();
         let features = all_names.map(|name| (name.clone(), policy.features.for_node(name).to_vec()));
         let mut tmp_disks = Vec::new();
-        for name in self.tables.durable.node_by_name.keys() {
+        for name in self.durable.node_by_name.keys() {
             let bytes = policy.tmp_disks.bytes_of(name);
             if bytes > 0 {
                 tmp_disks.push((name.clone(), bytes));
@@ -99,7 +99,7 @@ impl SiteRules<'_> {
             }
             for association in index.fair_share().associations_of(at) {
                 share_gpu_ms.push(association.total_usage(index.now()).gpu_ms);
-                let used = index.usage_in_period(&self.tables.durable.history, association, period);
+                let used = index.usage_in_period(&self.durable.history, association, period);
                 share_budgets.push(BudgetRow { gpu_budget: None, period, used });
             }
         }
@@ -120,8 +120,8 @@ impl SiteRules<'_> {
     }
 
     /// The GPU time of each account with its descendants.
-    fn gpu_ms_by_account(self) -> Vec<u64> {
-        let index = &self.tables.queue_index;
+    fn gpu_ms_by_account(&self) -> Vec<u64> {
+        let index = &self.queue_index;
         let mut sums = vec![0u64; index.policy().accounts.len()];
         for association in index.fair_share().associations() {
             for at in index.policy().account_ancestry(association.account) {
@@ -131,8 +131,8 @@ impl SiteRules<'_> {
         sums
     }
 
-    fn queue_rules_row(self, at: usize) -> QueueRulesRow {
-        let queue = &self.tables.queue_index.policy().queues[at];
+    fn queue_rules_row(&self, at: usize) -> QueueRulesRow {
+        let queue = &self.queue_index.policy().queues[at];
         let ShapeRules { memory_default, memory_max, cores_per_gpu, has_whole_nodes, nodes_max, .. } =
             queue.shape_rules;
         QueueRulesRow {
@@ -140,16 +140,16 @@ impl SiteRules<'_> {
             memory_max,
             cores_per_gpu,
             charge_weights: queue.charge_weights,
-            state: self.tables.queues().queue_state(at),
+            state: self.queue_state(at),
             has_whole_nodes,
             nodes_max,
             access: Default::default(),
         }
     }
 
-    fn qos_row(self, at: usize) -> QosRow {
-        let qos = &self.tables.queue_index.policy().qos[at];
-        let counter = self.tables.queue_index.limits().of_group(JobGroup::Qos(at));
+    fn qos_row(&self, at: usize) -> QosRow {
+        let qos = &self.queue_index.policy().qos[at];
+        let counter = self.queue_index.limits().of_group(JobGroup::Qos(at));
         let mut limits = Vec::new();
         for (scope, resource, max) in
             qos.limits.iter().filter(|(_, resource, _)| **resource != LimitResource::Time)

@@ -8,7 +8,7 @@ use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::scheduling::eligibility::JobEligibility;
-use crate::cluster::{JobId, NodeId, SiteRules};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::cluster::SchedulingInfo;
 use dc_model::{Tick, TimeSpec};
 
@@ -28,16 +28,16 @@ pub struct PendingReason {
     pub text: String,
 }
 
-impl SiteRules<'_> {
-    pub(super) fn time_until(self, at: Tick) -> TimeSpec {
-        display_duration(at.saturating_sub(self.tables.queue_index.now()))
+impl Tables {
+    pub(super) fn time_until(&self, at: Tick) -> TimeSpec {
+        display_duration(at.saturating_sub(self.queue_index.now()))
     }
 
     /// Returns the rule of dc.toml that keeps a job from getting cores. For a job that names several queues it is the
     /// rule of the first, and only if all of them block the job.
     #[must_use]
-    pub fn blocking_rule(self, id: JobId) -> Option<PendingReason> {
-        let index = &self.tables.queue_index;
+    pub fn blocking_rule(&self, id: JobId) -> Option<PendingReason> {
+        let index = &self.queue_index;
         let subqueue = index.subqueue_of(id)?;
         if !subqueue.pending.contains(&id) {
             return None;
@@ -53,8 +53,8 @@ impl SiteRules<'_> {
 
     /// Describes the [`SiteRules::blocking_rule`] of a job, or else the maintenance or reservation that keeps the job
     /// from free nodes.
-    pub(crate) fn blocking_rule_text(self, id: JobId) -> Option<String> {
-        let index = &self.tables.queue_index;
+    pub(crate) fn blocking_rule_text(&self, id: JobId) -> Option<String> {
+        let index = &self.queue_index;
         if !index.subqueue_of(id)?.pending.contains(&id) {
             return None;
         }
@@ -65,18 +65,18 @@ impl SiteRules<'_> {
         if index.calendar().maintenance.is_empty() {
             return None;
         }
-        let request = self.tables.durable.jobs.get(&id)?.resource_request.node_request();
-        let is_eligible = self.tables.placement().node_eligibility(id, request);
-        let mut nodes: Vec<NodeId> = self.tables.nodes.free().iter().map(|free| free.node).collect();
-        if !has_enough_nodes(self.tables, id, request) {
+        let request = self.jobs.get(id)?.resource_request.node_request();
+        let is_eligible = self.node_eligibility(id, request);
+        let mut nodes: Vec<NodeId> = self.nodes.free().iter().map(|free| free.node).collect();
+        if !has_enough_nodes(self, id, request) {
             // The end of other jobs would not help, so a window on busy nodes is a cause too.
-            nodes.extend(self.tables.nodes.all_live().keys());
+            nodes.extend(self.nodes.all_live().keys());
         }
         let mut eligible = nodes.into_iter().filter(|node| is_eligible(*node));
         let (node, window) = eligible.find_map(|node| Some((node, self.blocking_maintenance(id, node)?)))?;
         let remedy = format!("it may start with a shorter limit: dcctl update {id} time=TIME");
-        let priority_key = self.tables.queues().priority_key(id)?;
-        let eligibility = JobEligibility::new(self.tables, priority_key, self.core_holding_duration(id));
+        let priority_key = self.priority_key(id)?;
+        let eligibility = JobEligibility::new(self, priority_key, self.core_holding_duration(id));
         if matches!(index.calendar().incomplete_from, Some(horizon) if window.during.end < horizon)
             && self.is_always_closed(&eligibility, node)
         {
@@ -89,10 +89,9 @@ impl SiteRules<'_> {
         Some(format!("might not end before {what}; {remedy}"))
     }
 
-    fn blocking_rule_in(self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
-        let index = &self.tables.queue_index;
-        let queues = self.tables.queues();
-        if let Some(reason) = queues.stopped_queue_reason(subqueue.queue) {
+    fn blocking_rule_in(&self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
+        let index = &self.queue_index;
+        if let Some(reason) = self.stopped_queue_reason(subqueue.queue) {
             return Some(reason);
         }
         if let Some(at) = subqueue.class.reservation {
@@ -113,7 +112,7 @@ impl SiteRules<'_> {
             let text = format!("queue {name} opens in {}", self.time_until(opens_at));
             return Some(PendingReason { code: "PartitionDown", text });
         }
-        if let Some(reason) = index.exhausted_budget(subqueue, || queues.needs_gpus(id)) {
+        if let Some(reason) = index.exhausted_budget(subqueue, || self.needs_gpus(id)) {
             return Some(reason);
         }
         if let Some(limit) = self.exceeded_time_limit(id, subqueue) {
@@ -128,11 +127,15 @@ impl SiteRules<'_> {
     }
 
     /// The limit that leaves a job less than it needs to start.
-    fn blocking_limit(self, id: JobId, subqueue: &Subqueue) -> Option<(&AppliedLimit, HeldResource)> {
+    fn blocking_limit<'a>(
+        &self,
+        id: JobId,
+        subqueue: &'a Subqueue,
+    ) -> Option<(&'a AppliedLimit, HeldResource)> {
         subqueue.held_limits().next()?;
-        let index = &self.tables.queue_index;
-        let own = self.tables.queues().held_by_itself(id);
-        let least = self.tables.queues().min_amounts_to_start(id);
+        let index = &self.queue_index;
+        let own = self.held_by_itself(id);
+        let least = self.min_amounts_to_start(id);
         let is_short = |(limit, resource): &(&AppliedLimit, HeldResource)| {
             least.get(*resource) > index.room_under(limit, *resource, &own)
         };
@@ -140,18 +143,18 @@ impl SiteRules<'_> {
             return Some(short);
         }
         // Only the choice of nodes shows whether they are new ones, and which types of GPUs they have.
-        let exceeded = self.tables.pass.limit_wait_of(id)?;
+        let exceeded = self.pass.limit_wait_of(id)?;
         let of_resource = subqueue.held_limits().filter(|(_, resource)| *resource == exceeded);
         of_resource
             .min_by_key(|(limit, resource)| limit.max.saturating_sub(index.used_of(limit, *resource, &own)))
     }
 
-    fn short_budget_reason(self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
-        let index = &self.tables.queue_index;
+    fn short_budget_reason(&self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
+        let index = &self.queue_index;
         index.budgets_of(subqueue).next()?;
         let limit_ns = self.duration_in_subqueue(id, subqueue)?.limit_ns?;
-        let least = self.tables.queues().min_amounts_to_start(id);
-        let exceeded = self.tables.pass.limit_wait_of(id);
+        let least = self.min_amounts_to_start(id);
+        let exceeded = self.pass.limit_wait_of(id);
         for budget in index.budgets_of(subqueue) {
             let room = index.room_in_budget(subqueue, budget, limit_ns);
             if least.first_above(&room).is_some()
@@ -164,16 +167,16 @@ impl SiteRules<'_> {
     }
 
     /// Names a job whose backfill reservation keeps a part of a limit or budget, as a suffix for a pending reason.
-    fn kept_for_reserved_job_text(self, id: JobId) -> Option<String> {
-        let index = &self.tables.queue_index;
-        let resource = self.tables.pass.limit_wait_of(id)?;
+    fn kept_for_reserved_job_text(&self, id: JobId) -> Option<String> {
+        let index = &self.queue_index;
+        let resource = self.pass.limit_wait_of(id)?;
         let own = index.subqueue_of(id)?;
         let shares_rule = |other: &Subqueue| {
             let is_counted = |group| index.limits().is_among(group, &other.rules.counters);
             own.held_limits().filter_map(|(limit, _)| limit.group).any(is_counted)
                 || index.budgets_of(own).any(|budget| index.budgets_of(other).any(|shared| shared == budget))
         };
-        let reserved = self.tables.pass.backfill_reservations().iter().find(|reserved| {
+        let reserved = self.pass.backfill_reservations().iter().find(|reserved| {
             reserved.will_hold.get(resource) > 0
                 && matches!(index.subqueue_of(reserved.job), Some(other) if shares_rule(other))
         })?;
@@ -181,8 +184,8 @@ impl SiteRules<'_> {
     }
 
     /// How much other users hold under the limit that a job waits at, as a suffix for its pending reason.
-    fn use_by_others_text(self, id: JobId) -> Option<String> {
-        let index = &self.tables.queue_index;
+    fn use_by_others_text(&self, id: JobId) -> Option<String> {
+        let index = &self.queue_index;
         let own = index.subqueue_of(id)?;
         let (limit, resource) = self.blocking_limit(id, own)?;
         let group = limit.group.filter(|_| resource != HeldResource::Nodes)?;
@@ -203,13 +206,13 @@ impl SiteRules<'_> {
 
     /// The start that is promised to a job with a backfill reservation; `Tick::MAX` if it is unknown.
     #[must_use]
-    pub fn latest_start(self, id: JobId) -> Option<Tick> {
-        self.tables.placement().promised_start(id)
+    pub fn latest_allowed_start(&self, id: JobId) -> Option<Tick> {
+        self.promised_start(id)
     }
 
     /// The line of `dcctl explain` with the start that is promised to a job.
-    pub(super) fn latest_start_text(self, id: JobId) -> Option<String> {
-        let start = self.latest_start(id)?;
+    pub(super) fn latest_start_text(&self, id: JobId) -> Option<String> {
+        let start = self.latest_allowed_start(id)?;
         if start == Tick::MAX {
             return Some(
                 "latest start: unknown; only time limits of the jobs before it could promise one\n"
@@ -223,33 +226,31 @@ impl SiteRules<'_> {
     }
 
     /// Describes a job's backfill reservation, as a suffix for its pending reason.
-    pub(super) fn backfill_reservation_text(self, id: JobId) -> Option<String> {
-        let reservation = self.tables.pass.backfill_of(id)?;
+    pub(super) fn backfill_reservation_text(&self, id: JobId) -> Option<String> {
+        let reservation = self.pass.backfill_of(id)?;
         let node_count = reservation.nodes.len();
         let nodes = if node_count <= LISTED_NODES_MAX {
-            let names: Vec<_> =
-                reservation.nodes.keys().map(|node| self.tables.nodes().node_name(*node)).collect();
+            let names: Vec<_> = reservation.nodes.keys().map(|node| self.node_name(*node)).collect();
             names.join(", ")
         } else {
             format!("{node_count} nodes")
         };
         let verb = if node_count == 1 { "is" } else { "are" };
         let mut text = format!("; {nodes} {verb} kept for it");
-        if (self.tables.queue_index.now() + 1..Tick::MAX).contains(&reservation.start) {
+        if (self.queue_index.now() + 1..Tick::MAX).contains(&reservation.start) {
             text += &format!(", expected in {}", self.time_until(reservation.start));
         }
         Some(text)
     }
 
     /// Describes a job's queue, priority and predicted time, in several lines.
-    pub(super) fn explain_priority(self, id: JobId) -> Option<String> {
-        let queues = self.tables.queues();
-        let request = &self.tables.durable.jobs.get(&id)?.resource_request;
+    pub(super) fn explain_priority(&self, id: JobId) -> Option<String> {
+        let request = &self.jobs.get(id)?.resource_request;
         if request.allocation.is_some() {
             return None;
         }
-        let factors = queues.priority_factors(id)?;
-        let subqueue = self.tables.queue_index.subqueue_of(id)?;
+        let factors = self.priority_factors(id)?;
+        let subqueue = self.queue_index.subqueue_of(id)?;
         let asked = request.policy();
         let mut text = format!("priority {}", factors.sum());
         if factors.boost > 0 {
@@ -258,16 +259,16 @@ impl SiteRules<'_> {
         if factors.nice != 0 {
             text += &format!(", with a nice value of {}", factors.nice);
         }
-        let tier = self.tables.queue_index.policy().queues[subqueue.queue].tier;
+        let tier = self.queue_index.policy().queues[subqueue.queue].tier;
         if tier > 0 {
             text += &format!(", in tier {tier}");
         }
         text.push('\n');
         let mut rows = vec![
-            ("age", factors.age, display_duration(queues.age_ns(id, subqueue)).to_string()),
+            ("age", factors.age, display_duration(self.age_ns(id, subqueue)).to_string()),
             ("size", factors.size, self.size_text(id, subqueue, &request.scheduling)),
             ("fair share", factors.fair_share, self.recent_usage_text(subqueue, &request.scheduling)),
-            ("queue", factors.queue, self.tables.jobs().queue_label(id)),
+            ("queue", factors.queue, self.queue_label(id)),
         ];
         if subqueue.class.qos.is_some() || !asked.qos.is_empty() {
             rows.push(("QOS", factors.qos, asked.qos_name().to_owned()));
@@ -285,17 +286,17 @@ impl SiteRules<'_> {
                 text += &format!("{name} {value}\n");
             }
         }
-        if queues.priority_key(id)?.is_overdue() && subqueue.pending.contains(&id) {
+        if self.priority_key(id)?.is_overdue() && subqueue.pending.contains(&id) {
             text += "it has waited too long, and goes before jobs of any priority\n";
         }
-        if let Some(warning) = self.tables.admission().time_limit_warning(request) {
+        if let Some(warning) = self.time_limit_warning(request) {
             text += &format!("{warning}\n");
         }
         Some(text)
     }
 
-    fn size_text(self, id: JobId, subqueue: &Subqueue, scheduling: &SchedulingInfo) -> String {
-        let length = self.tables.queues().best_case_duration(id, subqueue);
+    fn size_text(&self, id: JobId, subqueue: &Subqueue, scheduling: &SchedulingInfo) -> String {
+        let length = self.best_case_duration(id, subqueue);
         let time = match (length.limit_ns, length.expected_ns()) {
             (Some(ns), _) => format!("{}, its time limit", display_duration(ns)),
             (None, Some(ns)) => format!("{}, as predicted", display_duration(ns)),
@@ -304,8 +305,8 @@ impl SiteRules<'_> {
         format!("{} for {time}", count(scheduling.cores, "core"))
     }
 
-    fn recent_usage_text(self, subqueue: &Subqueue, scheduling: &SchedulingInfo) -> String {
-        let index = &self.tables.queue_index;
+    fn recent_usage_text(&self, subqueue: &Subqueue, scheduling: &SchedulingInfo) -> String {
+        let index = &self.queue_index;
         let usage =
             index.association(subqueue.association).usage_at(index.now(), index.policy().half_life_ns);
         let hours = |ms: u64| format!("{}.{}", ms / HOUR_MS, ms * 10 / HOUR_MS % 10);
@@ -331,10 +332,10 @@ impl SiteRules<'_> {
     }
 
     /// A node's maintenances and operators' reservations in words, the earliest first.
-    pub fn maintenance_texts(self, node: NodeId) -> impl Iterator<Item = String> {
-        let now = self.tables.queue_index.now();
-        let name = self.tables.nodes().node_name(node).to_owned();
-        let all = self.tables.queue_index.calendar().maintenance.iter();
+    pub fn maintenance_texts(&self, node: NodeId) -> impl Iterator<Item = String> {
+        let now = self.queue_index.now();
+        let name = self.node_name(node).to_owned();
+        let all = self.queue_index.calendar().maintenance.iter();
         let mut planned: Vec<_> =
             all.filter(|window| window.during.end > now && window.nodes.contains(&name)).collect();
         planned.sort_by_key(|window| window.during.start);
@@ -351,9 +352,9 @@ impl SiteRules<'_> {
     }
 
     /// Describes a node's maintenances and reservations, in several lines.
-    pub(super) fn explain_node_reservations(self, node: NodeId) -> String {
+    pub(super) fn explain_node_reservations(&self, node: NodeId) -> String {
         let mut text: String = self.maintenance_texts(node).map(|line| line + "\n").collect();
-        for reservation in self.tables.pass.backfill_reservations() {
+        for reservation in self.pass.backfill_reservations() {
             if reservation.nodes.contains_key(&node) {
                 text += &format!("it is kept for job {}\n", reservation.job);
             }

@@ -2,7 +2,7 @@
 
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{JobId, NodeId, Nodes, SiteRules, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 
 /// How many pending jobs of each subqueue the search for stuck jobs examines. Later ones come to the front in time.
@@ -33,12 +33,12 @@ impl StartNeed {
     fn is_met_by(&self, tables: &Tables, nodes: impl Iterator<Item = NodeId>, scans: &mut usize) -> bool {
         let nodes = nodes.inspect(|_| *scans += 1);
         if let Some(demand) = &self.shape {
-            return tables.placement().fits_on_idle(demand, nodes);
+            return tables.fits_on_idle(demand, nodes);
         }
         let mut node_count = 0;
         let mut core_count: u64 = 0;
         for node in nodes {
-            let (cores, mem_bytes) = match tables.nodes().node_size(node) {
+            let (cores, mem_bytes) = match tables.node_size(node) {
                 Some(size) => (size.cores, size.mem_bytes),
                 None => (u32::MAX, u64::MAX),
             };
@@ -54,31 +54,29 @@ impl StartNeed {
     }
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether a maintenance of dc.toml is in progress on a node.
     #[must_use]
-    pub fn is_in_maintenance(self, node: NodeId, now: Tick) -> bool {
-        self.tables.queue_index.calendar().maintenance.iter().any(|window| {
+    pub fn is_in_maintenance(&self, node: NodeId, now: Tick) -> bool {
+        self.queue_index.calendar().maintenance.iter().any(|window| {
             window.reservation.is_none()
                 && window.during.contains(&now)
                 && window.nodes.contains(&self.node_name(node).to_owned())
         })
     }
-}
 
-impl SiteRules<'_> {
     /// Finds the job that has waited longest beside idle cores with no rule or other job to explain it. The search is
     /// bounded, and starts with the highest priority.
     #[must_use]
-    pub fn find_stuck_job(self, now: Tick) -> Option<StuckJob> {
-        let tables = self.tables;
+    pub fn find_stuck_job(&self, now: Tick) -> Option<StuckJob> {
+        let tables = self;
         let index = &tables.queue_index;
         if index.heads().is_empty() {
             return None;
         }
         let mut idle_cores = 0;
         for free in tables.nodes.free().iter() {
-            if !tables.nodes().is_in_maintenance(free.node, now) && !self.is_reserved_now(free.node) {
+            if !tables.is_in_maintenance(free.node, now) && !self.is_reserved_now(free.node) {
                 idle_cores += u64::from(free.cores());
             }
         }
@@ -87,7 +85,7 @@ impl SiteRules<'_> {
         }
         let has_no_cores = |id: &JobId| {
             let Some(live) = tables.jobs.live(*id) else { return false };
-            live.node_shares.is_empty() && tables.allocations().allocation_cores(*id).next().is_none()
+            live.node_shares.is_empty() && tables.allocation_cores(*id).next().is_none()
         };
         let mut scans = 0;
         let mut longest = None;
@@ -98,10 +96,9 @@ impl SiteRules<'_> {
                 if scans > STUCK_SCANS_MAX {
                     break;
                 }
-                if self.is_job_stuck(id, subqueue, &mut scans)
-                    && let Some(entry) = tables.jobs().require_entry(id)
-                {
-                    let since = index.waiting_since(id).max(entry.resource_request.scheduling.submitted);
+                if self.is_job_stuck(id, subqueue, &mut scans) {
+                    let since =
+                        index.waiting_since(id).max(tables.jobs[id].resource_request.scheduling.submitted);
                     longest = longest.max(Some((now.saturating_sub(since), id)));
                 }
             }
@@ -112,11 +109,10 @@ impl SiteRules<'_> {
 
     /// Whether the end of other jobs would not help a job: too few nodes can run it, or enough of them are idle
     /// already.
-    fn is_job_stuck(self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
-        let tables = self.tables;
-        let nodes = tables.nodes();
-        let Some(entry) = tables.jobs().require_entry(id) else { return false };
-        let Some(live) = tables.jobs.require_live(id) else { return false };
+    fn is_job_stuck(&self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
+        let tables = self;
+        let entry = &tables.jobs[id];
+        let live = &tables.jobs[id].live;
         if self.blocking_rule(id).is_some() {
             return false;
         }
@@ -125,19 +121,18 @@ impl SiteRules<'_> {
         }
         let request = entry.resource_request.node_request();
         let need = StartNeed {
-            shape: tables.placement().shape_demand(id),
-            nodes: tables.placement().nodes_needed(id),
+            shape: tables.shape_demand(id),
+            nodes: tables.nodes_needed(id),
             cores: self.min_cores_to_start(id),
             cores_per_node: if live.is_gang() { 1 } else { live.core_demand().piece.max(1) },
-            bytes_per_node: tables.jobs().requested_memory_bytes(id),
+            bytes_per_node: tables.requested_memory_bytes(id),
         };
-        let is_open = |node: NodeId| {
-            nodes.is_node_usable(node) && tables.placement().is_node_eligible(id, request, node)
-        };
+        let is_open =
+            |node: NodeId| tables.is_node_usable(node) && tables.is_node_eligible(id, request, node);
         // A node in maintenance is expected back, like one that reboots or is off.
         let will_return = |node: NodeId| {
-            (nodes.is_in_maintenance(node, tables.queue_index.now()) || nodes.will_node_return(node))
-                && request.allows_node(nodes.node_name(node))
+            (tables.is_in_maintenance(node, tables.queue_index.now()) || tables.will_node_return(node))
+                && request.allows_node(tables.node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };
         let possible =
@@ -159,13 +154,13 @@ impl SiteRules<'_> {
     }
 
     /// Whether a node is idle, and neither promised to another job nor closed to this one.
-    fn is_idle_for(self, id: JobId, node: NodeId) -> bool {
-        let Some(live) = self.tables.nodes.require_live(node) else { return false };
-        let mut reservations = self.tables.pass.backfill_reservations().iter();
+    fn is_idle_for(&self, id: JobId, node: NodeId) -> bool {
+        let live = &self.nodes[node];
+        let mut reservations = self.pass.backfill_reservations().iter();
         live.jobs.is_empty()
             && live.cores.free_count() == live.cores.core_count()
             && !reservations.any(|other| other.job != id && other.nodes.contains_key(&node))
-            && self.tables.placement().unclaimed_node_resources(id, node).is_none()
+            && self.unclaimed_node_resources(id, node).is_none()
             && self.blocking_maintenance(id, node).is_none()
     }
 }
@@ -178,7 +173,7 @@ mod tests {
     use dc_model::cluster::{Hold, NodeRequest, ResourceRequest, Waits};
 
     fn find_stuck_job(world: &TestCluster) -> Option<(JobId, u64)> {
-        world.cluster.rules().find_stuck_job(world.now).map(|it| (it.job, it.idle_cores))
+        world.cluster.tables().find_stuck_job(world.now).map(|it| (it.job, it.idle_cores))
     }
 
     fn only_on_node(node: &str) -> NodeRequest {
@@ -213,7 +208,7 @@ mod tests {
         let job = world.submit(1, &[3]);
         world.wait(SECOND);
         assert_eq!(find_stuck_job(&world), Some((job, 2)));
-        assert_eq!(world.cluster.rules().find_stuck_job(world.now).unwrap().waited_ns, SECOND);
+        assert_eq!(world.cluster.tables().find_stuck_job(world.now).unwrap().waited_ns, SECOND);
         world.submit(2, &[2]);
         assert_eq!(find_stuck_job(&world), None);
     }

@@ -5,9 +5,9 @@ pub use super::node_view::NodeView;
 use crate::cluster::control::state::ControlState;
 use crate::cluster::priority::predict;
 use crate::cluster::state::entries::JobEntry;
-use crate::cluster::state::live_job::{JobStateRef, LiveJob};
+use crate::cluster::state::live_job::JobStateRef;
 use crate::cluster::{
-    Cluster, JobId, JobKind, Jobs, NodeId, PreemptionHistory, ScriptInterruption, ScriptStepHistory,
+    Cluster, JobId, JobKind, NodeId, PreemptionHistory, ScriptInterruption, ScriptStepHistory, Tables,
 };
 use dc_job::job::{ArchivedJobState, Job, JobPhase};
 use dc_model::cluster::ResourceRequest;
@@ -20,7 +20,6 @@ use std::collections::BTreeMap;
 pub struct JobView<'a> {
     pub id: JobId,
     entry: &'a JobEntry,
-    live: &'a LiveJob,
     control: &'a ControlState,
 }
 
@@ -95,7 +94,7 @@ impl<'a> JobView<'a> {
     /// Whether the run of a script or task before this attempt was out of memory, and is repeated for that.
     #[must_use]
     pub fn follows_lack_of_memory(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        let Some(last) = self.live.faults().memory_retries.get(&subtask) else { return false };
+        let Some(last) = self.entry.live.faults().memory_retries.get(&subtask) else { return false };
         last.0 + 1 == attempt.0
     }
 
@@ -146,13 +145,13 @@ impl<'a> JobView<'a> {
     /// The job's state machine, from decoding until the job's end.
     #[must_use]
     pub fn job(&self) -> Option<&'a Job> {
-        self.live.job.as_deref()
+        self.entry.live.job.as_deref()
     }
 
     /// Sequence number of the job's last decision; 0 before its first.
     #[must_use]
     pub fn seq(&self) -> u64 {
-        match self.live.state() {
+        match self.entry.live.state() {
             Some(state) => state.seq(),
             None => 0,
         }
@@ -160,7 +159,7 @@ impl<'a> JobView<'a> {
 
     #[must_use]
     pub fn phase(&self) -> JobPhase {
-        match self.live.state() {
+        match self.entry.live.state() {
             Some(state) => state.phase(),
             None => JobPhase::New,
         }
@@ -169,14 +168,14 @@ impl<'a> JobView<'a> {
     /// The job's archived state, once it has ended.
     #[must_use]
     pub fn archived(&self) -> Option<&'a ArchivedJobState> {
-        self.live.archived.as_ref()
+        self.entry.live.archived.as_ref()
     }
 
     /// The job's durable state as bytes; `None` while the job is undecoded.
     #[must_use]
     pub fn encoded_state(&self) -> Option<Vec<u8>> {
         let mut w = ByteWriter::new();
-        match self.live.state()? {
+        match self.entry.live.state()? {
             JobStateRef::Unfinished(durable) => durable.encode(&mut w),
             JobStateRef::Archived(past) => w.raw(past.bytes()),
         }
@@ -186,7 +185,7 @@ impl<'a> JobView<'a> {
     /// The job's exit status, once it has ended.
     #[must_use]
     pub fn status(&self) -> Option<u8> {
-        self.live.status
+        self.entry.live.status
     }
 
     /// When the job's first subtask was launched.
@@ -228,23 +227,23 @@ impl<'a> JobView<'a> {
 
     #[must_use]
     pub fn ended_at(&self) -> Option<Tick> {
-        self.live.ended_at.or(self.entry.end.as_ref().map(|over| over.at))
+        self.entry.live.ended_at.or(self.entry.end.as_ref().map(|over| over.at))
     }
 
     /// The job's number of cores, and the number of nodes that they are on.
     #[must_use]
     pub fn cores_and_nodes(&self) -> (u32, u32) {
-        (self.live.node_shares.cores(), self.live.node_shares.node_count())
+        (self.entry.live.node_shares.cores(), self.entry.live.node_shares.node_count())
     }
 
     #[must_use]
     pub fn node_of_share(&self, node_share: u32) -> Option<NodeId> {
-        self.live.node_shares.node_of(node_share)
+        self.entry.live.node_shares.node_of(node_share)
     }
 
     #[must_use]
     pub fn subscriber_count(&self) -> u32 {
-        self.live.subscriber_count
+        self.entry.live.subscriber_count
     }
 
     /// The queue and the time limit of the run that a requeue has just ended, if the job names several queues.
@@ -253,13 +252,13 @@ impl<'a> JobView<'a> {
         if self.resource_request().policy().queues.is_empty() {
             return None;
         }
-        self.live.faults().requeued_from.clone()
+        self.entry.live.faults().requeued_from.clone()
     }
 
     /// Whether the job waits for a subscriber to merge its results.
     #[must_use]
     pub fn waits_for_merge(&self) -> bool {
-        self.live.is_merge_requested && self.live.ended_at.is_none()
+        self.entry.live.is_merge_requested && self.entry.live.ended_at.is_none()
     }
 
     /// The key of the job that merges this one. A job that has computed lost results again has more records, and so gets
@@ -274,90 +273,91 @@ impl<'a> JobView<'a> {
     }
 }
 
-impl<'a> Jobs<'a> {
+impl Tables {
     /// All jobs that are known, by number.
-    pub fn all(self) -> impl Iterator<Item = JobId> + 'a {
+    pub fn job_ids(&self) -> impl Iterator<Item = JobId> {
         self.jobs.ids()
     }
 
     #[must_use]
-    pub fn get(self, id: JobId) -> Option<JobView<'a>> {
-        Some(JobView {
-            id,
-            entry: self.durable.jobs.get(&id)?,
-            live: self.jobs.live(id)?,
-            control: &self.durable.control,
-        })
+    pub fn job(&self, id: JobId) -> Option<JobView<'_>> {
+        Some(JobView { id, entry: self.jobs.get(id)?, control: &self.durable.control })
     }
 
-    pub(crate) fn kind(self, id: JobId) -> Option<JobKind> {
-        Some(self.durable.jobs.get(&id)?.kind)
+    /// Like [`Self::job`], for one that must exist.
+    #[track_caller]
+    pub(crate) fn view_of(&self, id: JobId) -> JobView<'_> {
+        JobView { id, entry: &self.jobs[id], control: &self.durable.control }
+    }
+
+    pub(crate) fn job_kind(&self, id: JobId) -> Option<JobKind> {
+        Some(self.jobs.get(id)?.kind)
     }
 
     /// The kind of a job that has its state machine; `None` while it is undecoded, and once it has ended.
-    pub(crate) fn decoded_kind(self, id: JobId) -> Option<JobKind> {
+    pub(crate) fn decoded_kind(&self, id: JobId) -> Option<JobKind> {
         self.decoded_job(id)?;
-        self.kind(id)
+        self.job_kind(id)
     }
 
     /// A job's request and encoded record. Unlike [`Self::get`], this also works during a replay.
     #[must_use]
-    pub fn submitted_job(self, id: JobId) -> Option<(&'a ResourceRequest, Cow<'a, [u8]>)> {
-        self.durable.jobs.get(&id).map(|entry| (&*entry.resource_request, entry.record.bytes()))
+    pub fn submitted_job(&self, id: JobId) -> Option<(&ResourceRequest, Cow<'_, [u8]>)> {
+        self.jobs.get(id).map(|entry| (&*entry.resource_request, entry.record.bytes()))
     }
 
     /// The CPUs that an allocation holds, by node; `None` once it has ended.
     #[must_use]
-    pub fn allocation_cpus(self, allocation: JobId) -> Option<&'a BTreeMap<NodeId, CpuSet>> {
+    pub fn allocation_cpus(&self, allocation: JobId) -> Option<&BTreeMap<NodeId, CpuSet>> {
         self.durable.allocations.get(&allocation).map(|allocation| &allocation.cpus_by_node)
     }
 
     /// The job that a user has submitted with this idempotency key.
     #[must_use]
-    pub fn job_by_key(self, uid: u32, key: [u8; 16]) -> Option<JobId> {
+    pub fn job_by_key(&self, uid: u32, key: [u8; 16]) -> Option<JobId> {
         self.durable.job_by_key.get(&(uid, key)).copied()
     }
 
     #[must_use]
-    pub fn job_by_uuid(self, uuid: JobUuid) -> Option<JobId> {
+    pub fn job_by_uuid(&self, uuid: JobUuid) -> Option<JobId> {
         self.durable.job_by_uuid.get(&uuid).copied()
     }
 
     /// The unfinished jobs that have been launched, and when. Works before `ClusterEvent::Start`.
-    pub fn launched_jobs(self) -> impl Iterator<Item = (JobId, Tick)> {
-        let unfinished = self.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none());
+    pub fn launched_jobs(&self) -> impl Iterator<Item = (JobId, Tick)> {
+        let unfinished = self.jobs.iter().filter(|(_, entry)| entry.end.is_none());
         unfinished.filter_map(|(id, entry)| Some((id, entry.started_at?)))
     }
 
     /// The highest job number given so far.
     #[must_use]
-    pub fn last_job_id(self) -> JobId {
+    pub fn last_job_id(&self) -> JobId {
         self.durable.last_job
     }
 
     /// The time of the newest submission among the jobs that are kept.
     #[must_use]
-    pub fn last_submission_time(self) -> Option<Tick> {
-        self.durable.jobs.values().map(|entry| entry.resource_request.scheduling.submitted).max()
+    pub fn last_submission_time(&self) -> Option<Tick> {
+        self.jobs.iter().map(|(_, entry)| entry.resource_request.scheduling.submitted).max()
     }
 
     /// The highest job number just after the latest restore from backup, as [`Self::last_job_id`] was then; 0 if there
     /// was no restore.
     #[must_use]
-    pub fn last_job_at_restore(self) -> JobId {
+    pub fn last_job_at_restore(&self) -> JobId {
         self.durable.last_job_at_restore
     }
 
     /// Number of jobs that have not ended.
     #[must_use]
-    pub fn unfinished_job_count(self) -> usize {
+    pub fn unfinished_job_count(&self) -> usize {
         self.jobs.unfinished_count()
     }
 
     /// The journal's time axis: a boot ID and an offset in ns. The journal's times are CLOCK_BOOTTIME of that boot plus
     /// the offset.
     #[must_use]
-    pub fn time_axis(self) -> Option<([u8; 16], u64)> {
+    pub fn time_axis(&self) -> Option<([u8; 16], u64)> {
         self.durable.axis
     }
 }
@@ -365,7 +365,7 @@ impl<'a> Jobs<'a> {
 impl Cluster {
     /// The known jobs with this number or a higher one.
     pub fn job_ids_from(&self, first: JobId) -> impl Iterator<Item = JobId> {
-        self.tables.jobs.ids_from(first)
+        self.tables.jobs.iter_from(first).map(|(id, _)| id)
     }
 
     /// Sequence number of the last journal record.

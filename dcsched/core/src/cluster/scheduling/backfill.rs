@@ -11,7 +11,7 @@ use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::shape::{ShapeDemand, ShapeLimits};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId, Placement, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::job::{CoreDemand, GangShape};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
@@ -133,15 +133,15 @@ fn early_partition_point(times: &[Tick], is_too_early: impl Fn(&Tick) -> bool) -
     from + times[from..until.min(times.len())].partition_point(is_too_early)
 }
 
-impl Placement<'_> {
+impl Tables {
     fn compute_backfill_reservation(
-        self,
+        &self,
         eligibility: &JobEligibility,
         class: BackfillClass,
         backfill_request: &BackfillRequest<'_>,
         mut candidates: Vec<BackfillCandidate<'_>>,
     ) -> Option<BackfillReservation> {
-        let now = self.tables.queue_index.now();
+        let now = self.queue_index.now();
         let is_overdue = eligibility.priority_key.is_overdue();
         let is_exclusive = backfill_request.whole.is_exclusive;
         // Busy nodes first: free ones stay open for long jobs. A whole node is safest with few cores to wait for.
@@ -200,13 +200,12 @@ impl Placement<'_> {
                     ..self.amounts_of_take(id, *node, &share.reserved_amount)
                 });
             }
-            let least = self.tables.queues().min_amounts_to_start(id);
+            let least = self.min_amounts_to_start(id);
             will_hold.mem_bytes = will_hold.mem_bytes.max(least.mem_bytes);
             will_hold.runs = least.runs;
             will_hold.nodes = nodes.len() as u64;
         }
-        let is_closed =
-            |node: &NodeId| self.tables.rules().maintenance_blocks_until(eligibility, *node, now).is_some();
+        let is_closed = |node: &NodeId| self.maintenance_blocks_until(eligibility, *node, now).is_some();
         Some(BackfillReservation {
             is_behind_window: nodes.keys().any(is_closed),
             will_hold,
@@ -221,7 +220,7 @@ impl Placement<'_> {
 
     /// The resource of which a job would hold more than its limits allow now, if it had these nodes.
     fn exceeded_by_reservation(
-        self,
+        &self,
         backfill_request: &BackfillRequest<'_>,
         reservation: &BackfillReservation,
     ) -> Option<HeldResource> {
@@ -242,12 +241,12 @@ impl Placement<'_> {
 
     /// Orders the candidates of a reservation whose start is unknown, so that it leaves few cores idle.
     fn sort_for_unknown_start(
-        self,
+        &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
         candidates: &mut [BackfillCandidate<'_>],
     ) {
-        let now = self.tables.queue_index.now();
+        let now = self.queue_index.now();
         let is_overdue = eligibility.priority_key.is_overdue();
         candidates.sort_by_cached_key(|candidate| {
             let BackfillCandidate { node, name, tier, free_cores, was_reserved, .. } = *candidate;
@@ -255,14 +254,14 @@ impl Placement<'_> {
                 Some(demand) => is_overdue || !candidate.has_room_after_any_end(demand),
                 None => true,
             };
-            let is_blocked = self.tables.rules().maintenance_blocks_until(eligibility, node, now).is_some();
+            let is_blocked = self.maintenance_blocks_until(eligibility, node, now).is_some();
             (is_blocked, tier, !was_reserved, idles_cores, Reverse(free_cores), name, node)
         });
     }
 
     /// Until when a reservation that was computed from these candidates is reused; `None` if it is cheap to compute.
-    fn reservation_reused_until(self, candidates: &[BackfillCandidate<'_>]) -> Option<Tick> {
-        let index = &self.tables.queue_index;
+    fn reservation_reused_until(&self, candidates: &[BackfillCandidate<'_>]) -> Option<Tick> {
+        let index = &self.queue_index;
         let examined: usize = candidates.iter().map(|candidate| 1 + candidate.ends().count()).sum();
         let items = examined.max(index.jobs_with_cores().len());
         if items < RESERVATION_REUSE_ITEMS {
@@ -273,33 +272,31 @@ impl Placement<'_> {
 
     /// The first time at which the job fits, its queue is open and no maintenance is in the way.
     pub(super) fn earliest_backfill_start(
-        self,
+        &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
         candidates: &mut [BackfillCandidate<'_>],
     ) -> Option<Tick> {
         loop {
             let ends = candidates.iter().flat_map(BackfillCandidate::ends);
-            let mut times: Vec<Tick> = ends.chain([self.tables.queue_index.now()]).collect();
+            let mut times: Vec<Tick> = ends.chain([self.queue_index.now()]).collect();
             times.extend(backfill_request.shape.as_ref().and_then(ShapeDemand::switch_wait_end));
             times.sort_unstable();
             times.dedup();
             let first = times.get(early_partition_point(&times, |at| {
                 backfill_request.fit_on_nodes_at(candidates, *at).is_none()
             }))?;
-            let start = self.tables.queue_index.calendar().queue_opens_at(eligibility.queue, *first);
+            let start = self.queue_index.calendar().queue_opens_at(eligibility.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {
-                let until = self.tables.rules().maintenance_blocks_until(eligibility, candidate.node, start);
+                let until = self.maintenance_blocks_until(eligibility, candidate.node, start);
                 if let Some(until) = until
                     && candidate.free_cores_at(start) > 0
                 {
                     candidate.close_until(until);
                     is_clear = false;
                 }
-                for (reservation, reserved) in
-                    self.tables.rules().reserved_cores(eligibility, candidate.node, start)
-                {
+                for (reservation, reserved) in self.reserved_cores(eligibility, candidate.node, start) {
                     is_clear &= !candidate.keep_reserved_cores(reservation, reserved);
                 }
             }
@@ -322,7 +319,7 @@ pub(super) fn reserve_for_backfill(
 
 /// Like [`reserve_for_backfill`], for the fewest nodes that a script can start on.
 pub(crate) fn reserve_shape_for_backfill(tables: &mut Tables, id: JobId, mut demand: ShapeDemand) {
-    let Some(request) = tables.jobs().node_request_of(id).cloned() else { return };
+    let Some(request) = tables.node_request_of(id).cloned() else { return };
     if let Some(end) = demand.switch_wait_end() {
         tables.pass.schedule_pass_at(end);
     }
@@ -341,10 +338,10 @@ fn reserve_nodes(
     if tables.pass.backfill_of(id).is_some() {
         return;
     }
-    let has_gres = tables.jobs().gres_request(id).is_some()
-        || matches!(&shape, Some(demand) if demand.request.has_gres());
+    let has_gres =
+        tables.gres_request(id).is_some() || matches!(&shape, Some(demand) if demand.request.has_gres());
     let class = BackfillClass { queue: eligibility.queue, has_gres, reservation: eligibility.reservation };
-    let fits_before_windows = tables.rules().fits_before_windows(&eligibility);
+    let fits_before_windows = tables.fits_before_windows(&eligibility);
     // Jobs that wait for the end of a window must not use up the reservations of those that can run before it.
     let counts = |other: &&BackfillReservation| {
         other.class == class && !(other.is_behind_window && fits_before_windows)
@@ -379,23 +376,20 @@ fn reserve_nodes(
     // An array may just have started some tasks.
     releases.mark_changed(id);
     releases.update(tables);
-    let placement = tables.placement();
-    let mut backfill_request = placement.backfill_request(id, request, whole, shape);
+    let mut backfill_request = tables.backfill_request(id, request, whole, shape);
     let earlier = tables.pass.backfill_reservations();
-    let reserve_after =
-        |before: &[&BackfillReservation], backfill_request: &BackfillRequest<'_>, is_within_limits: bool| {
-            let mut candidates =
-                placement.backfill_candidates(&eligibility, backfill_request, &releases, |node| {
-                    before
-                        .iter()
-                        .filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
-                });
-            if is_within_limits {
-                let shape = backfill_request.shape.as_ref();
-                candidates.retain(|candidate| placement.limits_allow_node(id, candidate.node, shape));
-            }
-            placement.compute_backfill_reservation(&eligibility, class, backfill_request, candidates)
-        };
+    let reserve_after = |before: &[&BackfillReservation],
+                         backfill_request: &BackfillRequest<'_>,
+                         is_within_limits: bool| {
+        let mut candidates = tables.backfill_candidates(&eligibility, backfill_request, &releases, |node| {
+            before.iter().filter_map(move |other| Some((other.end, &other.nodes.get(&node)?.reserved_amount)))
+        });
+        if is_within_limits {
+            let shape = backfill_request.shape.as_ref();
+            candidates.retain(|candidate| tables.limits_allow_node(id, candidate.node, shape));
+        }
+        tables.compute_backfill_reservation(&eligibility, class, backfill_request, candidates)
+    };
     let reserve = |backfill_request: &BackfillRequest<'_>, is_within_limits: bool| {
         let (behind, before): (Vec<_>, Vec<_>) = earlier.iter().partition(|other| other.is_behind_window);
         if fits_before_windows
@@ -408,7 +402,7 @@ fn reserve_nodes(
         }
         reserve_after(&Vec::from_iter(earlier), backfill_request, is_within_limits)
     };
-    backfill_request.limits = placement.shape_limits();
+    backfill_request.limits = tables.shape_limits();
     let mut reservation = reserve(&backfill_request, true);
     let mut exceeded = None;
     if reservation.is_none() && eligibility.is_limited {
@@ -422,7 +416,7 @@ fn reserve_nodes(
         reservation = reserve(&backfill_request, false);
     }
     if let Some(found) = &reservation {
-        exceeded = placement.exceeded_by_reservation(&backfill_request, found).or(exceeded);
+        exceeded = tables.exceeded_by_reservation(&backfill_request, found).or(exceeded);
     }
     tables.pass.keep_expected_releases(releases);
     let Some(reservation) = reservation else { return };

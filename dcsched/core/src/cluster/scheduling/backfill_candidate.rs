@@ -160,7 +160,7 @@ impl<'a> BackfillCandidate<'a> {
         let is_one_task =
             request.tasks.max(request.tasks_per_node).max(request.nodes_min) <= 1 && !request.has_gres();
         let makes_room = |held: &ResourceAmount| {
-            let idle = demand.offer_without_devices(self.node, self.tables.nodes().node_size(self.node)?);
+            let idle = demand.offer_without_devices(self.node, self.tables.node_size(self.node)?);
             demand.capacity(&demand.reduced_offer(idle, (held.cores, held.mem_bytes), |_| 0))
         };
         is_one_task
@@ -191,10 +191,12 @@ impl<'a> BackfillCandidate<'a> {
         if !demand.may_fit(cores, mem_bytes, self.pool) {
             return None;
         }
-        let nodes = self.tables.nodes();
-        let mut idle = demand.idle_offer(self.node, nodes.node_size(self.node)?);
-        let required =
-            demand.request.required_nodes.iter().find(|required| required.name == nodes.node_name(self.node));
+        let mut idle = demand.idle_offer(self.node, self.tables.node_size(self.node)?);
+        let required = demand
+            .request
+            .required_nodes
+            .iter()
+            .find(|required| required.name == self.tables.node_name(self.node));
         idle.tier = self.tier;
         idle.required_tasks = required.map(|required| required.tasks);
         let fit_count = |asked: &_| ResourceAmount::new(0, 0, asked).fit_count(&self.free_resources_at(at));

@@ -6,7 +6,7 @@ use super::eligibility::JobEligibility;
 use super::releases::ExpectedReleases;
 use crate::cluster::shape::{ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, NodeId, Placement};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
@@ -107,47 +107,46 @@ impl BackfillRequest<'_> {
     }
 }
 
-impl<'a> Placement<'a> {
-    pub(super) fn backfill_request(
-        self,
+impl Tables {
+    pub(super) fn backfill_request<'a>(
+        &'a self,
         id: JobId,
         request: &'a NodeRequest,
         whole: WholeJobRequest,
         shape: Option<ShapeDemand>,
     ) -> BackfillRequest<'a> {
-        let jobs = self.tables.jobs();
         let per_rank = if shape.is_some() {
             ResourceAmount::default()
         } else if whole.ranks.rank_count() > 0 {
             self.needed_resources(id, whole.ranks.mem_bytes, 1)
-        } else if let Some(job) = jobs.decoded_job(id)
+        } else if let Some(job) = self.decoded_job(id)
             && job.spec().is_gang()
         {
             let demand = job.core_demand();
             self.needed_resources(id, demand.piece_mem_bytes, self.ranks_per_piece(id, demand))
         } else {
-            self.needed_resources(id, jobs.requested_memory_bytes(id), 1)
+            self.needed_resources(id, self.requested_memory_bytes(id), 1)
         };
         BackfillRequest { request, whole, per_rank, shape, limits: ShapeLimits::NONE }
     }
 
     /// The nodes that a job could use. `reserved_on` gives what jobs before it will hold of a node, and until when.
-    pub(super) fn backfill_candidates<R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
-        self,
+    pub(super) fn backfill_candidates<'a, R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
+        &'a self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
         releases: &'a ExpectedReleases,
         reserved_on: impl Fn(NodeId) -> R,
     ) -> Vec<BackfillCandidate<'a>> {
-        let tables = self.tables;
+        let tables = self;
         let id = eligibility.priority_key.id;
         let is_eligible = self.node_eligibility(id, backfill_request.request);
         let mut nodes = Vec::new();
         for (&node, live) in tables.nodes.all_live() {
             if backfill_request.suits(&live.cores)
-                && tables.nodes().is_node_usable(node)
+                && tables.is_node_usable(node)
                 && is_eligible(node)
-                && !tables.rules().is_always_closed(eligibility, node)
+                && !tables.is_always_closed(eligibility, node)
             {
                 nodes.push((node, live));
             }
@@ -163,7 +162,7 @@ impl<'a> Placement<'a> {
             let running = releases.on_node(node);
             let mut busy = Vec::with_capacity(running.len() + tables.pass.backfill_reservations().len());
             for release in running {
-                let has_whole_node = release.is_exclusive && tables.nodes().sole_job_on(node).is_some();
+                let has_whole_node = release.is_exclusive && tables.sole_job_on(node).is_some();
                 let amount = if has_whole_node { None } else { Some(&release.amount) };
                 busy.push((release.end.max(tables.queue_index.now() + 1), amount));
             }
@@ -171,8 +170,8 @@ impl<'a> Placement<'a> {
                 busy.push((end, Some(amount)));
             }
             let was_reserved = matches!(previous, Some(previous) if previous.nodes.contains_key(&node));
-            let mut candidate = BackfillCandidate::new(tables, node, live, was_reserved, busy);
-            for cap in tables.rules().core_caps(eligibility, node) {
+            let mut candidate = BackfillCandidate::new(&tables, node, live, was_reserved, busy);
+            for cap in tables.core_caps(eligibility, node) {
                 let of_group = running
                     .iter()
                     .filter(|release| tables.queue_index.limits().has_nodes_in(release.job, cap.group));

@@ -6,7 +6,7 @@ use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::query::wording::count;
-use crate::cluster::{JobId, NodeId, SiteRules};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 use std::collections::BTreeMap;
 
@@ -34,10 +34,10 @@ pub(crate) fn most_reserved_at_once(all: impl Iterator<Item = ReservedCores> + C
     all.clone().map(|reserved| reserved_at(reserved.from)).max().unwrap_or(0)
 }
 
-impl SiteRules<'_> {
+impl Tables {
     /// The caps that a job is under on a node.
-    pub(crate) fn core_caps(self, eligibility: &JobEligibility, node: NodeId) -> Vec<CoreCap> {
-        let index = &self.tables.queue_index;
+    pub(crate) fn core_caps(&self, eligibility: &JobEligibility, node: NodeId) -> Vec<CoreCap> {
+        let index = &self.queue_index;
         let mut caps = Vec::new();
         if !index.site().counts_nodes() {
             return caps;
@@ -48,7 +48,7 @@ impl SiteRules<'_> {
         }
         if rules.cores_kept_per_gpu > 0
             && !eligibility.uses_gpus
-            && let Some(size) = self.tables.nodes().node_size(node)
+            && let Some(size) = self.node_size(node)
         {
             let max = rules.cores_without_gpus(size.cores, count_gpus(&size.devices) as u32);
             caps.push(CoreCap { group: JobGroup::WithoutGpus, max });
@@ -62,8 +62,8 @@ impl SiteRules<'_> {
     }
 
     /// Whether the cores that a job gets count for a group.
-    pub(crate) fn is_in_group(self, eligibility: &JobEligibility, group: JobGroup) -> bool {
-        let index = &self.tables.queue_index;
+    pub(crate) fn is_in_group(&self, eligibility: &JobEligibility, group: JobGroup) -> bool {
+        let index = &self.queue_index;
         match group {
             JobGroup::WithoutGpus => !eligibility.uses_gpus,
             _ => index
@@ -74,12 +74,12 @@ impl SiteRules<'_> {
 
     /// What reservations of cores keep of a node from a job that starts at this time, by reservation.
     pub(crate) fn reserved_cores(
-        self,
+        &self,
         eligibility: &JobEligibility,
         node: NodeId,
         start: Tick,
     ) -> BTreeMap<usize, ReservedCores> {
-        let index = &self.tables.queue_index;
+        let index = &self.queue_index;
         let mut reserved = BTreeMap::new();
         if !index.site().counts_nodes() {
             return reserved;
@@ -103,7 +103,7 @@ impl SiteRules<'_> {
 
     /// The end of the last maintenance or reservation that keeps a job from any core of a node at this time.
     pub(crate) fn closed_until(
-        self,
+        &self,
         eligibility: &JobEligibility,
         node: NodeId,
         start: Tick,
@@ -114,11 +114,11 @@ impl SiteRules<'_> {
     }
 
     /// How many of a node's `free` cores these rules allow the job that has its turn.
-    pub(crate) fn cores_within_caps(self, eligibility: &JobEligibility, node: NodeId, mut free: u32) -> u32 {
-        let index = &self.tables.queue_index;
+    pub(crate) fn cores_within_caps(&self, eligibility: &JobEligibility, node: NodeId, mut free: u32) -> u32 {
+        let index = &self.queue_index;
         let held_by = |group| {
             let mut held = index.limits().of_group(group).cores_by_node.get(&node).copied().unwrap_or(0);
-            for (job, cores) in self.tables.pass.cores_freed_in_trial(node) {
+            for (job, cores) in self.pass.cores_freed_in_trial(node) {
                 if index.limits().has_nodes_in(job, group) {
                     held = held.saturating_sub(cores);
                 }
@@ -131,15 +131,15 @@ impl SiteRules<'_> {
         }
         free = free.saturating_sub(most_reserved_at_once(unused.values().copied()));
         for CoreCap { group, max } in self.core_caps(eligibility, node) {
-            let of_turn = self.tables.pass.cores_taken_in_turn().get(&node).copied().unwrap_or(0);
+            let of_turn = self.pass.cores_taken_in_turn().get(&node).copied().unwrap_or(0);
             free = free.min(max.saturating_sub(held_by(group) + of_turn));
         }
         free
     }
 
     /// Names the rules that may keep free cores from a job, as a suffix for its pending reason.
-    pub(crate) fn core_caps_text(self, id: JobId) -> String {
-        let index = &self.tables.queue_index;
+    pub(crate) fn core_caps_text(&self, id: JobId) -> String {
+        let index = &self.queue_index;
         let mut text = String::new();
         let Some(subqueue) = index.subqueue_of(id).filter(|_| index.site().counts_nodes()) else {
             return text;
@@ -149,14 +149,14 @@ impl SiteRules<'_> {
             let cores = count(rules.cores_per_node_max, "core");
             text += &format!("; its queue may use {cores} of a node (cores_per_node in dc.toml)");
         }
-        if rules.cores_kept_per_gpu > 0 && !self.tables.queues().gets_gpus_of_node(id) {
+        if rules.cores_kept_per_gpu > 0 && !self.gets_gpus_of_node(id) {
             let cores = count(rules.cores_kept_per_gpu, "core");
             text += &format!("; nodes keep {cores} for each GPU (cores_kept_per_gpu in dc.toml)");
         }
         for (limit, resource) in
             subqueue.held_limits().filter(|(_, resource)| *resource == HeldResource::Nodes)
         {
-            if index.used_of(limit, resource, &self.tables.queues().held_by_itself(id)) >= limit.max {
+            if index.used_of(limit, resource, &self.held_by_itself(id)) >= limit.max {
                 text += &format!("; {}", index.limit_reason(limit, resource).text);
             }
         }

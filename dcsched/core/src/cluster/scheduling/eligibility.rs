@@ -11,7 +11,7 @@ use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
+use crate::cluster::{JobId, JobKind, NodeId, Tables};
 use dc_job::cost::mul_div;
 use dc_model::{GresCounts, Tick};
 use std::collections::BTreeSet;
@@ -49,7 +49,7 @@ impl JobEligibility {
             can_start_now: false,
             left: HeldAmounts::UNLIMITED,
             is_limited: false,
-            uses_gpus: index.site().counts_nodes() && tables.queues().gets_gpus_of_node(priority_key.id),
+            uses_gpus: index.site().counts_nodes() && tables.gets_gpus_of_node(priority_key.id),
             duration,
         }
     }
@@ -64,16 +64,16 @@ pub(crate) enum BlockedScope {
     Subqueue,
 }
 
-impl<'a> Placement<'a> {
+impl Tables {
     /// The free cores of a node that the job being scheduled may take.
-    pub(crate) fn free_cores_for(self, id: JobId, node: NodeId) -> u32 {
-        let tables = self.tables;
+    pub(crate) fn free_cores_for(&self, id: JobId, node: NodeId) -> u32 {
+        let tables = self;
         let Some(eligibility) = tables.pass.eligibility() else {
-            let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return 0 };
+            let Some(pool) = tables.core_pool_for_job(id, node) else { return 0 };
             return pool.free_count();
         };
         if !eligibility.can_start_now
-            || tables.rules().maintenance_blocks_until(eligibility, node, tables.queue_index.now()).is_some()
+            || tables.maintenance_blocks_until(eligibility, node, tables.queue_index.now()).is_some()
         {
             return 0;
         }
@@ -88,7 +88,7 @@ impl<'a> Placement<'a> {
             free = free.min(spare.cores);
         }
         if tables.queue_index.site().counts_nodes() {
-            free = tables.rules().cores_within_caps(eligibility, node, free);
+            free = tables.cores_within_caps(eligibility, node, free);
             free = free.min(self.spare_under_caps(eligibility, node));
         }
         if !eligibility.is_limited || self.has_whole_node(id, node) {
@@ -98,15 +98,13 @@ impl<'a> Placement<'a> {
     }
 
     /// The cores that a job may take of a node without using up a cap that a reserved job is under too.
-    fn spare_under_caps(self, eligibility: &JobEligibility, node: NodeId) -> u32 {
-        let now = self.tables.queue_index.now();
+    fn spare_under_caps(&self, eligibility: &JobEligibility, node: NodeId) -> u32 {
+        let now = self.queue_index.now();
         let mut spare = u32::MAX;
-        for reservation in self.tables.pass.backfill_reservations() {
+        for reservation in self.pass.backfill_reservations() {
             let Some(share) = reservation.nodes.get(&node) else { continue };
             for (group, cores) in &share.spare_under_caps {
-                if reservation.applies_to(now, eligibility)
-                    && self.tables.rules().is_in_group(eligibility, *group)
-                {
+                if reservation.applies_to(now, eligibility) && self.is_in_group(eligibility, *group) {
                     spare = spare.min(*cores);
                 }
             }
@@ -115,9 +113,9 @@ impl<'a> Placement<'a> {
     }
 
     /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
-    pub(crate) fn backfill_spare_resources(self, node: NodeId) -> impl Iterator<Item = &'a ResourceAmount> {
-        let now = self.tables.queue_index.now();
-        let pass = &self.tables.pass;
+    pub(crate) fn backfill_spare_resources(&self, node: NodeId) -> impl Iterator<Item = &ResourceAmount> {
+        let now = self.queue_index.now();
+        let pass = &self.pass;
         pass.backfill_reservations().iter().filter_map(move |reservation| {
             if !reservation.applies_to(now, pass.eligibility()?) {
                 return None;
@@ -127,27 +125,27 @@ impl<'a> Placement<'a> {
     }
 
     /// What the claims of preemptors leave of a node. They bind only a job that has its turn in a pass.
-    fn unclaimed_in_turn(self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
-        self.tables.pass.eligibility()?;
+    fn unclaimed_in_turn(&self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
+        self.pass.eligibility()?;
         self.unclaimed_node_resources(id, node)
     }
 
     /// What backfill reservations and claims of preemptors leave of a node to the job being scheduled.
-    pub(crate) fn resources_left_by_others(self, id: JobId, node: NodeId) -> Vec<ResourceAmount> {
+    pub(crate) fn resources_left_by_others(&self, id: JobId, node: NodeId) -> Vec<ResourceAmount> {
         self.backfill_spare_resources(node).cloned().chain(self.unclaimed_in_turn(id, node)).collect()
     }
 
     /// Builds a resource amount of `mem_bytes` of memory and the devices that a job needs for this many ranks.
-    pub(crate) fn needed_resources(self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
+    pub(crate) fn needed_resources(&self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
         let none = GresCounts::NONE;
-        let per_rank = self.tables.jobs().gres_request(id).unwrap_or(&none);
+        let per_rank = self.gres_request(id).unwrap_or(&none);
         let mut need = ResourceAmount::new(0, 0, per_rank).for_ranks(ranks, 0);
         need.mem_bytes = mem_bytes;
         need
     }
 
     /// How many times [`Placement::needed_resources`] fits beside a node's backfill reservations and within the limits.
-    pub(super) fn ranks_fitting_spare(self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+    pub(super) fn ranks_fitting_spare(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         let unclaimed = self.unclaimed_in_turn(id, node);
         let mut fitting = self.fit_count_in_limits(id, node, mem_bytes, ranks);
         for spare in self.backfill_spare_resources(node).chain(&unclaimed) {
@@ -180,9 +178,9 @@ pub(super) fn check_eligibility(
     {
         return Err(BlockedScope::Subqueue);
     }
-    let duration = tables.rules().duration_in_subqueue(id, subqueue).ok_or(BlockedScope::Job)?;
-    if tables.admission().check_array_memory(id, subqueue.queue).is_err()
-        || tables.rules().exceeded_time_limit(id, subqueue).is_some()
+    let duration = tables.duration_in_subqueue(id, subqueue).ok_or(BlockedScope::Job)?;
+    if tables.check_array_memory(id, subqueue.queue).is_err()
+        || tables.exceeded_time_limit(id, subqueue).is_some()
     {
         return Err(BlockedScope::Job);
     }
@@ -194,7 +192,7 @@ pub(super) fn check_eligibility(
         if is_use_uncertain(tables, id, subqueue) {
             return Err(BlockedScope::Job);
         }
-        let least = tables.queues().min_amounts_to_start(id);
+        let least = tables.min_amounts_to_start(id);
         eligibility.left = left_under_limits(tables, priority_key, subqueue, &least, awaited)?;
         let in_budgets = left_in_budgets(tables, &eligibility, subqueue, &least)?;
         eligibility.left.lower_to(&in_budgets);
@@ -311,8 +309,8 @@ fn left_under_limits(
     awaited: &mut AwaitedLimits,
 ) -> Result<HeldAmounts, BlockedScope> {
     let id = priority_key.id;
-    let own = tables.queues().held_by_itself(id);
-    let is_array = tables.jobs().kind(id) == Some(JobKind::Array);
+    let own = tables.held_by_itself(id);
+    let is_array = tables.job_kind(id) == Some(JobKind::Array);
     let mut left = HeldAmounts::UNLIMITED;
     for (limit, resource) in subqueue.held_limits() {
         let needed = least.get(resource);
@@ -367,7 +365,7 @@ pub(super) fn limits_in_the_way(
 /// The time that a job must be able to pay for. The end of a reservation says nothing about a job without a limit.
 fn budgeted_time_ns(tables: &Tables, eligibility: &JobEligibility, subqueue: &Subqueue) -> Option<u64> {
     let is_in_reservation = subqueue.class.reservation.is_some();
-    if is_in_reservation && !tables.rules().has_own_time_limit(eligibility.priority_key.id) {
+    if is_in_reservation && !tables.has_own_time_limit(eligibility.priority_key.id) {
         return None;
     }
     eligibility.duration.limit_ns
@@ -383,7 +381,7 @@ fn left_in_budgets(
     let index = &tables.queue_index;
     let mut left = HeldAmounts::UNLIMITED;
     if index.exhausted_budget(subqueue, || true).is_some() {
-        if tables.queues().needs_gpus(eligibility.priority_key.id) {
+        if tables.needs_gpus(eligibility.priority_key.id) {
             return Err(BlockedScope::Job);
         }
         // Whole nodes would come with their GPUs.
@@ -403,7 +401,7 @@ pub(crate) fn track_taken_resources(tables: &mut Tables, node: NodeId, taken: &R
     claims::override_preemption_claims(tables, node);
     let Some(eligibility) = tables.pass.eligibility() else { return };
     if eligibility.is_limited {
-        let amounts = tables.placement().amounts_of_take(eligibility.priority_key.id, node, taken);
+        let amounts = tables.amounts_of_take(eligibility.priority_key.id, node, taken);
         tables.pass.subtract_from_limits(&amounts);
     }
     if tables.queue_index.site().counts_nodes() {

@@ -1,7 +1,7 @@
 //! Features of nodes, and the nodes that a job's constraint, `--tmp` and reservation allow.
 
 use crate::cluster::priority::policy::SchedulingPolicy;
-use crate::cluster::{JobId, NodeId, SiteRules, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::cluster::{Constraint, PolicyRequest, ResourceRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,17 +71,17 @@ impl SchedulingPolicy {
     }
 }
 
-impl<'a> SiteRules<'a> {
+impl Tables {
     /// Whether a node that has not joined would suit a job, so that the job can wait for it.
     pub(crate) fn may_suitable_node_join(
-        self,
+        &self,
         request: &ResourceRequest,
         choice: usize,
         queue: usize,
     ) -> bool {
-        let policy = self.tables.queue_index.policy();
+        let policy = self.queue_index.policy();
         let suits = |name: &String| {
-            !self.tables.durable.node_by_name.contains_key(name)
+            !self.durable.node_by_name.contains_key(name)
                 && policy.queues[queue].nodes.contains(name)
                 && policy.allows_node(request, choice, name)
         };
@@ -96,53 +96,53 @@ impl<'a> SiteRules<'a> {
         {
             return true;
         }
-        self.tables.queues().queue_size(queue).node_count == 0
+        self.queue_size(queue).node_count == 0
             && policy.tmp_disks.is_enough_by_default(request.tmp_bytes)
             && request.policy().constraint.is_met(choice, &policy.features.default_features)
     }
 
-    fn active_constraint(self, id: JobId) -> Option<&'a Constraint> {
+    fn active_constraint(&self, id: JobId) -> Option<&Constraint> {
         // A job that names a feature is held at a site without any.
-        if self.tables.queue_index.policy().features.all.is_empty() {
+        if self.queue_index.policy().features.all.is_empty() {
             return None;
         }
-        let constraint = &self.tables.durable.jobs.get(&id)?.resource_request.policy.as_ref()?.constraint;
+        let constraint = &self.jobs.get(id)?.resource_request.policy.as_ref()?.constraint;
         if constraint.is_empty() || self.stays_on_its_nodes(id) { None } else { Some(constraint) }
     }
 
     /// A script stays on the nodes that it holds, whatever a reload says of them.
-    fn stays_on_its_nodes(self, id: JobId) -> bool {
-        self.tables.allocations.has_own(id) && !self.tables.jobs().is_waiting_for_nodes(id)
+    fn stays_on_its_nodes(&self, id: JobId) -> bool {
+        self.allocations.has_own(id) && !self.is_waiting_for_nodes(id)
     }
 
-    fn has_scratch(self, node: NodeId, wanted_bytes: u64) -> bool {
-        let disks = &self.tables.queue_index.policy().tmp_disks;
-        wanted_bytes == 0 || disks.is_enough_on(self.tables.nodes().node_name(node), wanted_bytes)
+    fn has_scratch(&self, node: NodeId, wanted_bytes: u64) -> bool {
+        let disks = &self.queue_index.policy().tmp_disks;
+        wanted_bytes == 0 || disks.is_enough_on(self.node_name(node), wanted_bytes)
     }
 
-    fn meets_tmp(self, id: JobId, node: NodeId) -> bool {
-        if !self.tables.queue_index.policy().tmp_disks.is_scheduled() {
+    fn meets_tmp(&self, id: JobId, node: NodeId) -> bool {
+        if !self.queue_index.policy().tmp_disks.is_scheduled() {
             return true;
         }
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return true };
+        let Some(entry) = self.jobs.get(id) else { return true };
         self.has_scratch(node, entry.resource_request.tmp_bytes) || self.stays_on_its_nodes(id)
     }
 
-    fn features_of(self, node: NodeId) -> &'a [String] {
-        self.tables.queue_index.policy().features.for_node(self.tables.nodes().node_name(node))
+    fn features_of(&self, node: NodeId) -> &[String] {
+        self.queue_index.policy().features.for_node(self.node_name(node))
     }
 
     /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
-    pub(crate) fn constraint_choices(self, id: JobId) -> Vec<usize> {
+    pub(crate) fn constraint_choices(&self, id: JobId) -> Vec<usize> {
         let Some(constraint) = self.active_constraint(id) else { return Vec::new() };
-        if constraint.alternative_count() <= 1 || self.tables.queues().is_scheduled_per_task(id) {
+        if constraint.alternative_count() <= 1 || self.is_scheduled_per_task(id) {
             return Vec::new();
         }
         let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
-        if let Some(cpus_by_node) = self.tables.jobs().allocation_cpus(id) {
+        if let Some(cpus_by_node) = self.allocation_cpus(id) {
             nodes.extend(cpus_by_node.keys());
-        } else if let Some(live) = self.tables.jobs.require_live(id) {
-            nodes.extend(live.node_shares.iter().map(|(_, share)| share.node));
+        } else {
+            nodes.extend(self.jobs[id].live.node_shares.iter().map(|(_, share)| share.node));
         }
         let agrees =
             |choice: &usize| nodes.iter().all(|node| constraint.is_met(*choice, self.features_of(*node)));
@@ -150,12 +150,12 @@ impl<'a> SiteRules<'a> {
     }
 
     /// Whether a node has the features and the scratch that a job asks for.
-    pub(crate) fn meets_constraint(self, id: JobId, node: NodeId) -> bool {
+    pub(crate) fn meets_constraint(&self, id: JobId, node: NodeId) -> bool {
         if !self.meets_tmp(id, node) {
             return false;
         }
         let Some(constraint) = self.active_constraint(id) else { return true };
-        match self.tables.pass.constraint_choice() {
+        match self.pass.constraint_choice() {
             Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
             _ => constraint.is_met_by_any_alternative(self.features_of(node)),
         }
@@ -194,13 +194,12 @@ pub(super) fn block_if_no_free_core(tables: &mut Tables, request: Option<&Policy
             && set.tmp_bytes == tmp_bytes
     };
     if !tables.pass.exhausted_node_sets().iter().any(is_same) {
-        let rules = tables.rules();
         let subqueue = tables.queue_index.subqueue(eligibility.priority_key.subqueue);
         let is_open = |node: NodeId| {
-            rules.subqueue_has_node(subqueue, node)
-                && constraint.is_met_by_any_alternative(rules.features_of(node))
-                && rules.has_scratch(node, tmp_bytes)
-                && (eligibility.reservation.is_some() || !rules.is_reserved_now(node))
+            tables.subqueue_has_node(subqueue, node)
+                && constraint.is_met_by_any_alternative(tables.features_of(node))
+                && tables.has_scratch(node, tmp_bytes)
+                && (eligibility.reservation.is_some() || !tables.is_reserved_now(node))
         };
         if tables.nodes.free().iter().any(|room| is_open(room.node)) {
             return;

@@ -8,7 +8,7 @@ use super::releases::{EndBasis, ExpectedReleases};
 use super::unequal_nodes::LayoutSearch;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, JobKind, NodeId, Placement, Tables};
+use crate::cluster::{JobId, JobKind, NodeId, Tables};
 use dc_job::job::GangShape;
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,12 +40,12 @@ struct Forecast<'a> {
     examined_items: usize,
 }
 
-impl Placement<'_> {
+impl Tables {
     /// Predicts the starts of the first pending jobs. A job has none if a limit blocks it, or if it waits for a job whose
     /// end is unknown.
     #[must_use]
-    pub fn forecast_starts(self) -> Vec<ForecastStart> {
-        let tables = self.tables;
+    pub fn forecast_starts(&self) -> Vec<ForecastStart> {
+        let tables = self;
         let mut forecast = Forecast::new(tables, EndBasis::Predictions);
         let mut walk = PriorityWalk::new(tables);
         let mut seen = BTreeSet::new();
@@ -68,15 +68,15 @@ impl Placement<'_> {
 
     /// The latest start of a job that has a backfill reservation, or that will get one as soon as a core is free;
     /// `Tick::MAX` if that is unknown.
-    pub(crate) fn promised_start(self, id: JobId) -> Option<Tick> {
-        let tables = self.tables;
+    pub(crate) fn promised_start(&self, id: JobId) -> Option<Tick> {
+        let tables = self;
         if let Some(reservation) = tables.pass.backfill_of(id) {
             return Some(self.latest_start(reservation));
         }
-        let key = tables.queues().priority_key(id)?;
-        let is_next = tables.queues().is_still_pending(key) && tables.queues().job_ahead_of(id).is_none();
-        let has_calendar = !tables.queue_index.calendar().maintenance.is_empty()
-            || tables.rules().blocking_rule(id).is_some();
+        let key = tables.priority_key(id)?;
+        let is_next = tables.is_still_pending(key) && tables.job_ahead_of(id).is_none();
+        let has_calendar =
+            !tables.queue_index.calendar().maintenance.is_empty() || tables.blocking_rule(id).is_some();
         if !is_next
             || has_calendar
             || !tables.nodes.free().is_empty()
@@ -115,29 +115,25 @@ impl<'a> Forecast<'a> {
     fn plan_job(&mut self, priority_key: PriorityKey) -> Option<ForecastStart> {
         let tables = self.tables;
         let id = priority_key.id;
-        let is_array = tables.jobs().decoded_kind(id) == Some(JobKind::Array);
+        let is_array = tables.decoded_kind(id) == Some(JobKind::Array);
         let has_started = tables.queue_index.jobs_with_cores().contains(&id) && !is_array;
         if has_started {
             return None;
         }
         // The hours of a queue are known in advance; when another rule lets go is not.
-        if let Some(rule) = tables.rules().blocking_rule(id)
+        if let Some(rule) = tables.blocking_rule(id)
             && rule.code != "PartitionDown"
         {
             return None;
         }
-        let duration = if is_array {
-            tables.queues().subtask_duration(id)
-        } else {
-            tables.rules().core_holding_duration(id)
-        };
+        let duration = if is_array { tables.subtask_duration(id) } else { tables.core_holding_duration(id) };
         let eligibility = JobEligibility::new(tables, priority_key, duration);
         let request = least_request(tables, id)?;
         let first = self.place(&eligibility, &request)?;
         if !is_array {
             return Some(first);
         }
-        let demand = tables.jobs.require_live(id)?.core_demand();
+        let demand = tables.jobs[id].live.core_demand();
         let task_count = demand.cores / u64::from(demand.piece.max(1));
         for _ in 1..task_count {
             self.examined_jobs += 1;
@@ -188,12 +184,12 @@ impl<'a> Forecast<'a> {
             let shares = self.planned.get(&node).into_iter().flatten();
             shares.filter(move |share| share.start < horizon).map(|share| (share.end, &share.amount))
         };
-        let placement = self.tables.placement();
-        let mut candidates = placement.backfill_candidates(eligibility, request, &self.releases, planned_on);
+        let mut candidates =
+            self.tables.backfill_candidates(eligibility, request, &self.releases, planned_on);
         let end_count: usize = candidates.iter().map(|candidate| candidate.ends().count()).sum();
         self.examined_items += self.tables.nodes.all_live().len() + end_count;
         candidates.sort_by_key(|candidate| candidate.tier);
-        let start = placement.earliest_backfill_start(eligibility, request, &mut candidates)?;
+        let start = self.tables.earliest_backfill_start(eligibility, request, &mut candidates)?;
         if start == Tick::MAX {
             return None;
         }
@@ -204,26 +200,20 @@ impl<'a> Forecast<'a> {
 
 /// The least that a job needs in order to start.
 fn least_request(tables: &Tables, id: JobId) -> Option<BackfillRequest<'_>> {
-    let placement = tables.placement();
-    let request = tables.jobs().node_request_of(id)?;
-    if tables.allocations().uses_allocations(id) {
-        let mut demand = placement.shape_demand(id)?;
+    let request = tables.node_request_of(id)?;
+    if tables.uses_allocations(id) {
+        let mut demand = tables.shape_demand(id)?;
         demand.request.prefers_most_nodes = false;
-        return Some(placement.backfill_request(
-            id,
-            request,
-            WholeJobRequest::for_shape(&demand),
-            Some(demand),
-        ));
+        return Some(tables.backfill_request(id, request, WholeJobRequest::for_shape(&demand), Some(demand)));
     }
-    let nodes_min = placement.nodes_needed(id).max(1);
-    let scheduling = &tables.jobs().require_entry(id)?.resource_request.scheduling;
+    let nodes_min = tables.nodes_needed(id).max(1);
+    let scheduling = &tables.jobs[id].resource_request.scheduling;
     let mut whole = WholeJobRequest {
         nodes_min: nodes_min as usize,
         is_exclusive: request.exclusive,
         ..WholeJobRequest::default()
     };
-    if let Some(job) = tables.jobs().decoded_job(id) {
+    if let Some(job) = tables.decoded_job(id) {
         if job.spec().is_gang()
             && let Some(ranks) = LayoutSearch::new(tables).shape_to_wait_for(id, request)
         {
@@ -238,5 +228,5 @@ fn least_request(tables: &Tables, id: JobId) -> Option<BackfillRequest<'_>> {
         whole.cores_per_node = 1;
         whole.ranks = GangShape { ranks, mem_bytes: scheduling.mem_bytes, extra_ranks_per_core: 0 };
     }
-    Some(placement.backfill_request(id, request, whole, None))
+    Some(tables.backfill_request(id, request, whole, None))
 }

@@ -4,7 +4,7 @@
 use crate::cluster::nearness::NameKey;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::state::live_node::LiveNode;
-use crate::cluster::{JobId, NodeId, Placement, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::job::CoreDemand;
 use dc_model::cluster::{NodeRequest, NodeSize};
 use dc_model::syntax::hostlist::natural_sort_key;
@@ -146,25 +146,25 @@ pub(crate) enum NodeOfferMode {
     BestFit,
 }
 
-impl Placement<'_> {
+impl Tables {
     /// Returns the nodes whose free cores a job may take, in the order of [`FreeNode`]. `scan_budget` counts down
     /// how many more nodes may be examined.
     pub(crate) fn offered_nodes(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         demand: CoreDemand,
         offer: NodeOfferMode,
         scan_budget: &mut u32,
     ) -> Vec<NodeId> {
-        if let Some(eligibility) = self.tables.pass.eligibility()
+        if let Some(eligibility) = self.pass.eligibility()
             && !eligibility.can_start_now
         {
             return Vec::new();
         }
         let piece = demand.piece.max(1);
-        let free = self.tables.nodes.free();
-        if offer == NodeOfferMode::BestFit && self.tables.jobs().allocation_of(id).is_none() {
+        let free = self.nodes.free();
+        if offer == NodeOfferMode::BestFit && self.allocation_of(id).is_none() {
             for node in free.tiers().flat_map(|tier| free.tightest_first(tier, piece)) {
                 *scan_budget = scan_budget.saturating_sub(1);
                 if self.has_room_for_piece(id, request, demand, node) {
@@ -181,14 +181,14 @@ impl Placement<'_> {
         self.nodes_with_room(id, request, demand, offer, large, scan_budget)
     }
 
-    fn has_room_for_piece(self, id: JobId, request: &NodeRequest, demand: CoreDemand, node: NodeId) -> bool {
+    fn has_room_for_piece(&self, id: JobId, request: &NodeRequest, demand: CoreDemand, node: NodeId) -> bool {
         self.free_cores_for(id, node) >= demand.piece.max(1)
             && self.can_use_node(id, request, node)
             && self.available_cores(id, request, node, demand) > 0
     }
 
     fn nodes_with_room<'n>(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         demand: CoreDemand,
@@ -213,71 +213,64 @@ impl Placement<'_> {
 
     /// The free nodes among those that the job names or its allocation holds; `None` if the job has no such
     /// restriction.
-    fn restricted_free_nodes(self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNode>> {
-        if let Some(allocation) = self.tables.jobs().allocation_of(id) {
+    fn restricted_free_nodes(&self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNode>> {
+        if let Some(allocation) = self.allocation_of(id) {
             return Some(self.free_nodes_of_allocation(id, allocation));
         }
         if request.only.is_empty() {
             return None;
         }
-        let ids = request.only.iter().filter_map(|name| self.tables.durable.node_by_name.get(name));
-        let mut free_nodes: Vec<_> =
-            ids.filter_map(|id| self.tables.nodes.live(*id)?.free_node_key).collect();
+        let ids = request.only.iter().filter_map(|name| self.durable.node_by_name.get(name));
+        let mut free_nodes: Vec<_> = ids.filter_map(|id| self.nodes.live(*id)?.free_node_key).collect();
         free_nodes.sort_unstable();
         free_nodes.dedup();
         Some(free_nodes)
     }
 
-    fn free_nodes_of_allocation(self, id: JobId, allocation: JobId) -> Vec<FreeNode> {
-        let nodes = self.tables.nodes();
-        let Some(pools) = self.tables.allocations().allocation_pools(id, allocation) else {
+    fn free_nodes_of_allocation(&self, id: JobId, allocation: JobId) -> Vec<FreeNode> {
+        let Some(pools) = self.allocation_pools(id, allocation) else {
             return Vec::new();
         };
         let mut free_nodes = Vec::with_capacity(pools.len());
         for (&node, pool) in pools {
             let free = pool.free_count();
-            if free > 0
-                && nodes.is_node_usable_for(id, node)
-                && let Some(live) = self.tables.nodes.require_live(node)
-            {
-                let speed = Reverse(live.effective_speed_permille());
+            if free > 0 && self.is_node_usable_for(id, node) {
+                let speed = Reverse(self.nodes[node].effective_speed_permille());
                 free_nodes.push(FreeNode {
                     tier: NodeTier::default(),
                     free: Reverse(free),
                     speed,
                     position: 0,
-                    name: live.name_key,
+                    name: self.nodes[node].name_key,
                     node,
                 });
             }
         }
         if id == allocation {
             // A script runs on the first node of its list.
-            free_nodes.sort_by_key(|free| natural_sort_key(nodes.node_name(free.node)));
+            free_nodes.sort_by_key(|free| natural_sort_key(self.node_name(free.node)));
         } else {
             free_nodes.sort_unstable();
         }
         free_nodes
     }
-}
 
-impl Tables {
     /// Updates a node's entry among the free nodes, after its free cores may have changed.
     pub(crate) fn update_free_node(&mut self, id: NodeId) {
-        let is_usable = self.nodes().is_node_usable(id);
-        let position = self.nodes.host_order().position(self.nodes().node_name(id));
+        let is_usable = self.is_node_usable(id);
+        let position = self.nodes.host_order().position(self.node_name(id));
         self.nodes.update_free(id, is_usable, position);
     }
 
     /// Sets a node's tier from its size and the site's weights, and its place in the tier from its name.
     pub(crate) fn update_node_tier(&mut self, id: NodeId) {
-        let weight = self.queue_index.policy().node_weights.of(self.nodes().node_name(id));
-        let mut tier = match self.nodes().node_size(id) {
+        let weight = self.queue_index.policy().node_weights.of(self.node_name(id));
+        let mut tier = match self.node_size(id) {
             Some(size) => NodeTier::new(weight, size),
             None => NodeTier::default(),
         };
         tier.awaits_reboot = self.durable.control.reboots.contains_key(&id);
-        let name_key = NameKey::new(self.nodes().node_name(id));
+        let name_key = NameKey::new(self.node_name(id));
         if let Some(node) = self.nodes.live_mut(id) {
             node.tier = tier;
             node.name_key = name_key;

@@ -11,7 +11,7 @@ use crate::cluster::nearness::NodeRoom;
 use crate::cluster::query::wording::count;
 use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
-use crate::cluster::{Admission, JobId, NodeId, Placement, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::auto_cores::max_ranks_on_node;
 use dc_job::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
@@ -87,17 +87,17 @@ pub(crate) fn slots_of(nodes: &[NodeRanks]) -> Vec<(NodeId, u32, u32)> {
     nodes.iter().map(|placed| (placed.node, placed.ranks, placed.cores)).collect()
 }
 
-impl Admission<'_> {
+impl Tables {
     /// Cores and memory of the nodes that `-w` and `-x` allow; `unknown_size` for those whose size is unknown.
     pub(crate) fn allowed_node_sizes(
-        self,
+        &self,
         queue: usize,
         request: &NodeRequest,
         unknown_size: (u32, u64),
     ) -> Vec<(u32, u64)> {
         let mut sizes = Vec::new();
-        for node in self.tables.queues().nodes_in_queue(queue) {
-            let Some(node_record) = self.tables.nodes().require_record(node) else { continue };
+        for node in self.nodes_in_queue(queue) {
+            let node_record = &self.durable.nodes[&node];
             if request.allows_node(&node_record.name) {
                 sizes.push(match &node_record.size {
                     Some(size) => (size.cores, size.mem_bytes),
@@ -106,26 +106,22 @@ impl Admission<'_> {
             }
         }
         if request.only.is_empty() {
-            sizes.extend(self.tables.rules().on_demand_node_sizes(queue));
+            sizes.extend(self.on_demand_node_sizes(queue));
         }
         sizes
     }
-}
 
-impl Placement<'_> {
     /// Whether a gang fits on nodes that are all of a lower tier than this one.
     fn fits_below_tier_of(
-        self,
+        &self,
         node: NodeId,
         id: JobId,
         request: &NodeRequest,
         ranks: &GangShape,
         scan_budget: &mut u32,
     ) -> bool {
-        let tier = |node: &NodeId| self.tables.nodes.live(*node).map(|live| live.tier);
-        if self.tables.jobs().allocation_of(id).is_some()
-            || self.tables.nodes.free().tiers().next() >= tier(&node)
-        {
+        let tier = |node: &NodeId| self.nodes.live(*node).map(|live| live.tier);
+        if self.allocation_of(id).is_some() || self.nodes.free().tiers().next() >= tier(&node) {
             return false;
         }
         let slots = self.distribute_ranks(id, request, ranks.clone(), scan_budget);
@@ -136,20 +132,20 @@ impl Placement<'_> {
     /// Returns the oversubscribed shape and node request of a gang whose ranks may share cores, if its eligible nodes
     /// have too few cores for it.
     pub(crate) fn oversubscribed_layout(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
     ) -> Option<(GangShape, NodeRequest)> {
-        let job = self.tables.jobs().decoded_job(id)?;
+        let job = self.decoded_job(id)?;
         if !job.spec().options.oversubscribe {
             return None;
         }
         let nodes_max = if job.spec().may_span_nodes() { request.nodes_max } else { 1 };
         let mut cores = Vec::new();
-        for &node in self.tables.nodes.all_live().keys() {
-            if self.tables.nodes().is_node_usable_for(id, node)
+        for &node in self.nodes.all_live().keys() {
+            if self.is_node_usable_for(id, node)
                 && self.is_node_eligible(id, request, node)
-                && let Some(pool) = self.tables.allocations().core_pool_for_job(id, node)
+                && let Some(pool) = self.core_pool_for_job(id, node)
             {
                 cores.push(pool.own_core_count());
             }
@@ -173,7 +169,7 @@ impl Placement<'_> {
     /// Distributes a gang's ranks over free nodes, and returns each node with its rank and core counts. Places fewer
     /// than all ranks if no more fit; empty if they fit on too few nodes.
     pub(crate) fn distribute_ranks(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         left: GangShape,
@@ -203,8 +199,8 @@ impl Placement<'_> {
     }
 
     /// How many ranks a node's free memory and devices suffice for.
-    pub(super) fn ranks_fitting_besides_cores(self, id: JobId, node: NodeId, mem_bytes: u64) -> u32 {
-        let Some(pool) = self.tables.allocations().core_pool_for_job(id, node) else { return 0 };
+    pub(super) fn ranks_fitting_besides_cores(&self, id: JobId, node: NodeId, mem_bytes: u64) -> u32 {
+        let Some(pool) = self.core_pool_for_job(id, node) else { return 0 };
         let by_memory = match pool.memory_free_bytes().checked_div(mem_bytes) {
             Some(fitting) => u32::try_from(fitting).unwrap_or(u32::MAX),
             None => u32::MAX,
@@ -215,7 +211,7 @@ impl Placement<'_> {
 
     /// Gives each of these nodes in turn as many of a gang's ranks as it can take.
     fn fill_nodes(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         mut left: GangShape,
@@ -244,13 +240,13 @@ impl Placement<'_> {
 
     /// Moves a gang's `slots` to nodes that are nearer each other. Nodes of a host file or a script keep their order.
     fn nearer_slots(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         ranks: &GangShape,
         slots: &[(NodeId, u32, u32)],
     ) -> Option<Vec<(NodeId, u32, u32)>> {
-        if self.has_ordered_nodes(id) || self.tables.jobs().allocation_of(id).is_some() {
+        if self.has_ordered_nodes(id) || self.allocation_of(id).is_some() {
             return None;
         }
         let nodes_of =
@@ -267,7 +263,7 @@ impl Placement<'_> {
         let slots_on = |nodes: &[NodeId]| {
             let mut nodes = nodes.to_vec();
             nodes.sort_by_cached_key(|node| {
-                let live = self.tables.nodes.require_live(*node)?;
+                let live = &self.nodes[*node];
                 Some((live.tier, Reverse(live.cores.free_count())))
             });
             let slots = self.fill_nodes(id, request, ranks.clone(), nodes);
@@ -280,7 +276,7 @@ impl Placement<'_> {
     /// The node that takes a whole gang, unless the gang's ranks belong on several. `spread` is its shape if it may
     /// span nodes.
     fn single_node_for_gang(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         demand: CoreDemand,
@@ -310,7 +306,7 @@ impl Placement<'_> {
     /// Like [`Self::distribute_ranks`], but shrinks `spread` to the ranks that fit, as far as the job can run with
     /// fewer. Empty if that is not enough.
     fn distribute_or_shrink(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         spread: &mut GangShape,
@@ -322,7 +318,7 @@ impl Placement<'_> {
             if found == spread.rank_count() {
                 return slots;
             }
-            match self.tables.jobs().decoded_job(id).and_then(|job| job.shape_with_ranks(found)) {
+            match self.decoded_job(id).and_then(|job| job.shape_with_ranks(found)) {
                 Some(fewer) => *spread = fewer,
                 None => return Vec::new(),
             }
@@ -331,7 +327,7 @@ impl Placement<'_> {
 
     /// Spreads a gang over the nodes that are offered first, or over nearer ones.
     fn spread_on_first_nodes(
-        self,
+        &self,
         id: JobId,
         request: &NodeRequest,
         spread: &mut GangShape,
@@ -361,24 +357,17 @@ pub(super) fn place_gang(
     demand: CoreDemand,
     scan_budget: &mut u32,
 ) -> (PlacementResult, Option<Request>) {
-    let Some(job) = tables.jobs().decoded_job(id) else { return (PlacementResult::NoFit, None) };
-    let shared = tables.placement().oversubscribed_layout(id, request);
+    let Some(job) = tables.decoded_job(id) else { return (PlacementResult::NoFit, None) };
+    let shared = tables.oversubscribed_layout(id, request);
     let (mut spread, request) = match &shared {
         Some((spread, request)) => (Some(spread.clone()), request),
         None => (job.multi_node_shape(), request),
     };
-    let layout =
-        spread.as_ref().and_then(|spread| tables.placement().ranks_by_layout(id, spread.rank_count()));
+    let layout = spread.as_ref().and_then(|spread| tables.ranks_by_layout(id, spread.rank_count()));
     let mut found = None;
     if job.spec().cpu_map().is_none() {
-        let single_node = tables.placement().single_node_for_gang(
-            id,
-            request,
-            demand,
-            spread.as_ref(),
-            layout.is_some(),
-            scan_budget,
-        );
+        let single_node =
+            tables.single_node_for_gang(id, request, demand, spread.as_ref(), layout.is_some(), scan_budget);
         if let Some(node) = single_node
             && LayoutSearch::new(tables).may_use_one_node(id, job.spec())
         {
@@ -386,8 +375,7 @@ pub(super) fn place_gang(
             return (PlacementResult::Placed, step);
         }
         if let Some(spread) = &mut spread {
-            found =
-                tables.placement().spread_on_first_nodes(id, request, spread, layout.is_some(), scan_budget);
+            found = tables.spread_on_first_nodes(id, request, spread, layout.is_some(), scan_budget);
         }
     }
     found.take_if(|(shape, nodes)| !LayoutSearch::new(tables).is_allowed(id, shape, nodes));
@@ -437,9 +425,9 @@ fn take_gang_shares(
     let mut events = Vec::new();
     for (at, placed) in nodes.iter().enumerate() {
         let NodeRanks { node, ranks, .. } = *placed;
-        let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { continue };
+        let Some(pool) = tables.core_pool_for_job(id, node) else { continue };
         let mapped: Vec<_> = placed.cores_of_rank.values().collect();
-        let cores = if tables.jobs().is_exclusive(id) {
+        let cores = if tables.is_exclusive(id) {
             gres::pick_share_cores(tables, id, node, pool.free_count(), ranks)
         } else if mapped.is_empty() {
             gres::pick_share_cores(tables, id, node, placed.cores, ranks)
@@ -458,7 +446,7 @@ fn take_gang_shares(
                 node_share.fixed_ranks = match layout.get(at) {
                     Some((_, ranks)) => ranks.clone(),
                     None if !mapped.is_empty() => placed.cores_of_rank.keys().copied().collect(),
-                    None if at == 0 && tables.placement().has_ordered_nodes(id) => vec![0],
+                    None if at == 0 && tables.has_ordered_nodes(id) => vec![0],
                     None => Vec::new(),
                 };
             }

@@ -4,7 +4,7 @@
 use super::backfill::BackfillReservation;
 use super::eligibility::JobEligibility;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
-use crate::cluster::{JobKind, NodeId, Placement};
+use crate::cluster::{JobKind, NodeId, Tables};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 
@@ -13,15 +13,15 @@ const JOBS_AHEAD_MAX: usize = 1000;
 /// How many of the jobs after it are compared with a job.
 const LATER_JOBS_MAX: usize = 10_000;
 
-impl Placement<'_> {
+impl Tables {
     /// The pending jobs before this one, the first first; `None` if there are too many. A job with a higher priority
     /// counts even if it is examined later, since it only waits for a job before it in its subqueue.
-    pub(super) fn jobs_ahead(self, own: PriorityKey) -> Option<Vec<PriorityKey>> {
-        let mut walk = PriorityWalk::new(self.tables);
+    pub(super) fn jobs_ahead(&self, own: PriorityKey) -> Option<Vec<PriorityKey>> {
+        let mut walk = PriorityWalk::new(self);
         let mut ahead = Vec::new();
         let mut later_count = 0;
-        while let Some(key) = walk.next(self.tables).filter(|_| later_count < LATER_JOBS_MAX) {
-            walk.continue_subqueue(self.tables, key);
+        while let Some(key) = walk.next(self).filter(|_| later_count < LATER_JOBS_MAX) {
+            walk.continue_subqueue(self, key);
             let is_later = later_count > 0 || key.id == own.id;
             later_count += usize::from(is_later);
             if !is_later || key < own && key.id != own.id && key.subqueue != own.subqueue {
@@ -35,32 +35,31 @@ impl Placement<'_> {
     }
 
     /// How long a job may keep cores once it has started; `None` if it takes new ones for each of its parts.
-    fn longest_hold_ns(self, key: PriorityKey) -> Option<u64> {
-        let jobs = self.tables.jobs();
-        if jobs.can_yield_cores(key.id) || jobs.kind(key.id) == Some(JobKind::Array) {
+    fn longest_hold_ns(&self, key: PriorityKey) -> Option<u64> {
+        if self.can_yield_cores(key.id) || self.job_kind(key.id) == Some(JobKind::Array) {
             return None;
         }
-        self.tables.queues().time_left_ns(key.id)?.checked_add(self.tables.config.grace_max_ns)
+        self.time_left_ns(key.id)?.checked_add(self.config.grace_max_ns)
     }
 
     /// The time by which running jobs and those before a job have left it its nodes.
-    fn latest_release(self, key: PriorityKey, reservation: &BackfillReservation) -> Option<Tick> {
-        let tables = self.tables;
+    fn latest_release(&self, key: PriorityKey, reservation: &BackfillReservation) -> Option<Tick> {
+        let tables = self;
         let mut ahead = self.jobs_ahead(key)?;
         // A job that gets a part of its cores stays in its subqueue without its age, and others pass all of that.
-        let starts_in_parts = |id| !tables.jobs().is_script(id) && !tables.jobs().is_decoded_gang(id);
+        let starts_in_parts = |id| !tables.is_script(id) && !tables.is_decoded_gang(id);
         if ahead.iter().any(|other| other.subqueue == key.subqueue && starts_in_parts(other.id)) {
             return None;
         }
         // A job that a rule keeps back overtakes the others when the rule lets go.
         ahead.retain(|other| {
-            tables.pass.backfill_of(other.id).is_some() || tables.rules().blocking_rule(other.id).is_none()
+            tables.pass.backfill_of(other.id).is_some() || tables.blocking_rule(other.id).is_none()
         });
         // A job matters if it may take these nodes, or those of a job that matters and would come here instead.
         let mut contested: BTreeSet<NodeId> = reservation.nodes.keys().copied().collect();
         let mut matters = Vec::new();
         while let Some(other) = ahead.pop() {
-            let is_eligible = self.node_eligibility(other.id, tables.jobs().node_request_of(other.id)?);
+            let is_eligible = self.node_eligibility(other.id, tables.node_request_of(other.id)?);
             if contested.iter().any(|node| is_eligible(*node)) {
                 contested
                     .extend(tables.pass.backfill_of(other.id).into_iter().flat_map(|own| own.nodes.keys()));
@@ -82,23 +81,19 @@ impl Placement<'_> {
     }
 
     /// `Tick::MAX` if nothing can be promised.
-    pub(super) fn latest_start(self, reservation: &BackfillReservation) -> Tick {
-        let tables = self.tables;
+    pub(super) fn latest_start(&self, reservation: &BackfillReservation) -> Tick {
+        let tables = self;
         let calendar = tables.queue_index.calendar();
-        let key = tables.queues().priority_key(reservation.job);
+        let key = tables.priority_key(reservation.job);
         let Some(key) = key.filter(|_| reservation.start > tables.queue_index.now()) else {
             return Tick::MAX;
         };
         let Some(release) = self.latest_release(key, reservation) else { return Tick::MAX };
         // A start that slips may miss the queue's hours, or run into a maintenance.
-        let mut eligibility = JobEligibility::new(tables, key, tables.rules().core_holding_duration(key.id));
+        let mut eligibility = JobEligibility::new(tables, key, tables.core_holding_duration(key.id));
         eligibility.reservation = reservation.operator_reservation();
         let closed_until = |at| {
-            reservation
-                .nodes
-                .keys()
-                .filter_map(|node| tables.rules().closed_until(&eligibility, *node, at))
-                .max()
+            reservation.nodes.keys().filter_map(|node| tables.closed_until(&eligibility, *node, at)).max()
         };
         let mut latest = calendar.queue_opens_at(eligibility.queue, release);
         while let Some(until) = closed_until(latest) {

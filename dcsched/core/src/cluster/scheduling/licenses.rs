@@ -6,7 +6,7 @@ use super::eligibility::{BlockedScope, JobEligibility};
 use crate::cluster::priority::policy::SchedulingPolicy;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::query::wording::there_are;
-use crate::cluster::{JobId, NodeId, SiteRules, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 use dc_model::cluster::{LicenseRow, PolicyRequest};
 use std::collections::BTreeMap;
@@ -91,35 +91,35 @@ impl SchedulingPolicy {
     }
 }
 
-impl<'a> SiteRules<'a> {
-    fn licenses_of_job(self, id: JobId) -> Vec<(usize, u64)> {
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return Vec::new() };
-        self.tables.queue_index.policy().licenses_of(entry.resource_request.policy()).collect()
+impl Tables {
+    fn licenses_of_job(&self, id: JobId) -> Vec<(usize, u64)> {
+        let Some(entry) = self.jobs.get(id) else { return Vec::new() };
+        self.queue_index.policy().licenses_of(entry.resource_request.policy()).collect()
     }
 
-    fn licenses_used(self, license: usize) -> u64 {
-        self.tables.queue_index.license_usage().used.get(&license).copied().unwrap_or(0)
+    fn licenses_used(&self, license: usize) -> u64 {
+        self.queue_index.license_usage().used.get(&license).copied().unwrap_or(0)
     }
 
-    fn licenses_free(self, license: usize) -> u64 {
-        self.tables.queue_index.policy().licenses[license].count.saturating_sub(self.licenses_used(license))
+    fn licenses_free(&self, license: usize) -> u64 {
+        self.queue_index.policy().licenses[license].count.saturating_sub(self.licenses_used(license))
     }
 
     /// Whether more of a license are in use than exist after a configuration reload.
-    pub(super) fn is_license_overdrawn(self, license: usize) -> bool {
-        self.licenses_used(license) > self.tables.queue_index.policy().licenses[license].count
+    pub(super) fn is_license_overdrawn(&self, license: usize) -> bool {
+        self.licenses_used(license) > self.queue_index.policy().licenses[license].count
     }
 
     /// The claims that other pending jobs have on a license.
-    fn other_license_claims(self, id: JobId, license: usize) -> impl Iterator<Item = &'a LicenseClaim> {
-        let claims = &self.tables.queue_index.license_usage().claims;
+    fn other_license_claims(&self, id: JobId, license: usize) -> impl Iterator<Item = &LicenseClaim> {
+        let claims = &self.queue_index.license_usage().claims;
         claims.iter().filter(move |claim| claim.license == license && claim.job != id)
     }
 
     /// How many units of a license a job with this time limit may take, given the claims of other pending jobs.
-    fn licenses_left(self, id: JobId, license: usize, limit_ns: Option<u64>) -> u64 {
+    fn licenses_left(&self, id: JobId, license: usize, limit_ns: Option<u64>) -> u64 {
         let end = match limit_ns {
-            Some(ns) => self.tables.queue_index.now().saturating_add(ns.max(1)),
+            Some(ns) => self.queue_index.now().saturating_add(ns.max(1)),
             None => Tick::MAX,
         };
         let delayed = self.other_license_claims(id, license).filter(|claim| end > claim.start);
@@ -127,45 +127,45 @@ impl<'a> SiteRules<'a> {
     }
 
     /// Whether a job that may hold one of these licenses is unaccounted for since a restart.
-    fn are_licenses_uncertain(self, licenses: &[usize]) -> bool {
+    fn are_licenses_uncertain(&self, licenses: &[usize]) -> bool {
         let may_hold = |id: &JobId| {
             // The cores of an allocation are on disk, so its licenses are counted.
-            if self.tables.allocations.has_own(*id) {
+            if self.allocations.has_own(*id) {
                 return false;
             }
-            let Some(subqueue) = self.tables.queue_index.subqueue_of(*id) else { return false };
+            let Some(subqueue) = self.queue_index.subqueue_of(*id) else { return false };
             subqueue.class.licenses.iter().any(|license| licenses.contains(license))
         };
-        self.tables.jobs.unreconciled().iter().any(may_hold)
+        self.jobs.unreconciled().iter().any(may_hold)
     }
 
     /// Whether any of a job's licenses is free and not claimed.
-    fn is_license_claim_useful(self, id: JobId) -> bool {
+    fn is_license_claim_useful(&self, id: JobId) -> bool {
         self.licenses_of_job(id).into_iter().any(|(license, _)| self.licenses_left(id, license, None) > 0)
     }
 
     /// Whether enough nodes are in service for a job. Without them its claim on licenses would only keep those idle.
-    fn has_enough_usable_nodes(self, eligibility: &JobEligibility) -> bool {
+    fn has_enough_usable_nodes(&self, eligibility: &JobEligibility) -> bool {
         if !eligibility.can_start_now {
             return false;
         }
         let id = eligibility.priority_key.id;
-        let Some(entry) = self.tables.jobs().require_entry(id) else { return false };
-        let request = match self.tables.durable.allocations.get(&id) {
+        let entry = &self.jobs[id];
+        let request = match self.durable.allocations.get(&id) {
             Some(held) => &held.request.nodes,
             None => &entry.resource_request.nodes,
         };
         let suits = |node: &&NodeId| {
-            self.tables.nodes().is_node_usable(**node)
-                && self.tables.placement().is_node_eligible(id, request, **node)
-                && self.maintenance_blocks_until(eligibility, **node, self.tables.queue_index.now()).is_none()
+            self.is_node_usable(**node)
+                && self.is_node_eligible(id, request, **node)
+                && self.maintenance_blocks_until(eligibility, **node, self.queue_index.now()).is_none()
         };
-        self.tables.nodes.all_live().keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
+        self.nodes.all_live().keys().filter(suits).nth(request.nodes_min.max(1) as usize - 1).is_some()
     }
 
     /// When the time limits of running jobs will have freed the licenses that a job needs; 0 if that is unknown.
-    fn licenses_free_at(self, id: JobId) -> Tick {
-        let runs = self.tables.queues().min_runs_to_start(id);
+    fn licenses_free_at(&self, id: JobId) -> Tick {
+        let runs = self.min_runs_to_start(id);
         let mut last = 0;
         for (license, count) in self.licenses_of_job(id) {
             let claimed: u64 = self.other_license_claims(id, license).map(|claim| claim.count).sum();
@@ -176,14 +176,14 @@ impl<'a> SiteRules<'a> {
     }
 
     /// When the time limits of running jobs will have freed so many units of a license.
-    fn license_free_at(self, license: usize, needed: u64) -> Option<Tick> {
+    fn license_free_at(&self, license: usize, needed: u64) -> Option<Tick> {
         let mut ends = vec![(0, self.licenses_free(license))];
-        for (&(holder, held_license), &count) in &self.tables.queue_index.license_usage().held {
+        for (&(holder, held_license), &count) in &self.queue_index.license_usage().held {
             if held_license == license
-                && let Some(entry) = self.tables.durable.jobs.get(&holder)
+                && let Some(entry) = self.jobs.get(holder)
                 && let Some(limit_ns) = time_limit_ns(&entry.resource_request)
             {
-                ends.push((self.tables.queues().time_limit_start(holder).saturating_add(limit_ns), count));
+                ends.push((self.time_limit_start(holder).saturating_add(limit_ns), count));
             }
         }
         ends.sort_unstable();
@@ -198,14 +198,13 @@ impl<'a> SiteRules<'a> {
     }
 
     /// The license that a job waits for, in words.
-    pub(crate) fn license_wait_text(self, id: JobId) -> Option<String> {
-        let index = &self.tables.queue_index;
-        let queues = self.tables.queues();
+    pub(crate) fn license_wait_text(&self, id: JobId) -> Option<String> {
+        let index = &self.queue_index;
         let subqueue_licenses = &index.subqueue_of(id)?.class.licenses;
         if subqueue_licenses.is_empty() {
             return None;
         }
-        let runs = queues.min_runs_to_start(id);
+        let runs = self.min_runs_to_start(id);
         if runs == 0 {
             return None;
         }
@@ -223,7 +222,7 @@ impl<'a> SiteRules<'a> {
                 continue;
             }
             let has_own_claim = index.license_usage().claims.iter().any(|claim| claim.job == id);
-            if !has_own_claim || queues.priority_key(first.job) < queues.priority_key(id) {
+            if !has_own_claim || self.priority_key(first.job) < self.priority_key(id) {
                 let shortage = self.license_shortage_text(license, needed);
                 return Some(format!("{shortage}, and job {} is before it", first.job));
             }
@@ -231,27 +230,27 @@ impl<'a> SiteRules<'a> {
         None
     }
 
-    fn license_shortage_text(self, license: usize, needed: u64) -> String {
-        let SiteLicense { name, count } = &self.tables.queue_index.policy().licenses[license];
+    fn license_shortage_text(&self, license: usize, needed: u64) -> String {
+        let SiteLicense { name, count } = &self.queue_index.policy().licenses[license];
         let used = self.licenses_used(license);
         let verb = if used == 1 { "is" } else { "are" };
         format!("waits for {needed} of license {name}: {used} of {count} {verb} in use")
     }
 
     #[must_use]
-    pub fn license_rows(self) -> Vec<LicenseRow> {
+    pub fn license_rows(&self) -> Vec<LicenseRow> {
         let row = |(at, license): (usize, &SiteLicense)| LicenseRow {
             name: license.name.clone(),
             total: license.count,
             used: self.licenses_used(at),
         };
-        self.tables.queue_index.policy().licenses.iter().enumerate().map(row).collect()
+        self.queue_index.policy().licenses.iter().enumerate().map(row).collect()
     }
 }
 
 /// Sets the licenses that a job holds to those of this many runs.
 pub(crate) fn update_license_usage(tables: &mut Tables, id: JobId, runs: u64) {
-    let new = tables.rules().licenses_of_job(id);
+    let new = tables.licenses_of_job(id);
     tables.queue_index.hold_licenses(id, new, runs);
 }
 
@@ -265,24 +264,23 @@ pub(super) fn runs_allowed_by_licenses(
     if subqueue_licenses.is_empty() {
         return Ok(u64::MAX);
     }
-    let runs_min = tables.queues().min_runs_to_start(id);
+    let runs_min = tables.min_runs_to_start(id);
     if runs_min == 0 {
         return Ok(u64::MAX);
     }
-    let rules = tables.rules();
-    if rules.are_licenses_uncertain(subqueue_licenses) {
+    if tables.are_licenses_uncertain(subqueue_licenses) {
         return Err(BlockedScope::Subqueue);
     }
     let mut runs = u64::MAX;
-    for (license, count) in rules.licenses_of_job(id) {
-        runs = runs.min(rules.licenses_left(id, license, eligibility.duration.limit_ns) / count);
+    for (license, count) in tables.licenses_of_job(id) {
+        runs = runs.min(tables.licenses_left(id, license, eligibility.duration.limit_ns) / count);
     }
     if runs >= runs_min {
         return Ok(runs);
     }
-    let is_exhausted = subqueue_licenses.iter().any(|license| rules.licenses_free(*license) == 0);
-    if rules.is_license_claim_useful(id) && rules.has_enough_usable_nodes(eligibility) {
-        let start = rules.licenses_free_at(id);
+    let is_exhausted = subqueue_licenses.iter().any(|license| tables.licenses_free(*license) == 0);
+    if tables.is_license_claim_useful(id) && tables.has_enough_usable_nodes(eligibility) {
+        let start = tables.licenses_free_at(id);
         claim_licenses(tables, id, start);
     }
     Err(if is_exhausted { BlockedScope::Subqueue } else { BlockedScope::Job })
@@ -292,7 +290,7 @@ pub(super) fn runs_allowed_by_licenses(
 pub(super) fn reserve_licenses(tables: &mut Tables, eligibility: &JobEligibility) {
     let id = eligibility.priority_key.id;
     let Some(reservation) = tables.pass.backfill_of(id) else { return };
-    if !tables.rules().is_license_claim_useful(id) {
+    if !tables.is_license_claim_useful(id) {
         return;
     }
     // Licenses and cores of an overdue job must not be lent out in turns.
@@ -302,8 +300,8 @@ pub(super) fn reserve_licenses(tables: &mut Tables, eligibility: &JobEligibility
 }
 
 pub(crate) fn claim_licenses(tables: &mut Tables, id: JobId, start: Tick) {
-    let runs = tables.queues().min_runs_to_start(id);
+    let runs = tables.min_runs_to_start(id);
     let claim = |(license, count)| LicenseClaim { job: id, license, count: count * runs, start };
-    let claims: Vec<_> = tables.rules().licenses_of_job(id).into_iter().map(claim).collect();
+    let claims: Vec<_> = tables.licenses_of_job(id).into_iter().map(claim).collect();
     tables.queue_index.replace_license_claims(id, claims);
 }

@@ -4,13 +4,13 @@
 use super::kind_search::{OnNode, search_by_kinds};
 use super::rank_layout::{GangLayout, NodeRanks, RankRoom, most_ranks_on_a_node};
 use crate::cluster::priority::amounts::HeldResource;
-use crate::cluster::{NodeId, Nodes};
+use crate::cluster::{NodeId, Tables};
 use dc_job::job::GangShape;
 
 /// A gang that is to be laid out within its limits.
 pub(crate) struct LimitedLayout<'a> {
     gang: GangLayout<'a>,
-    nodes: Nodes<'a>,
+    tables: &'a Tables,
     exceeded: &'a dyn Fn(&[NodeRanks]) -> Option<HeldResource>,
 }
 
@@ -18,10 +18,10 @@ impl<'a> LimitedLayout<'a> {
     /// `exceeded` names the resource of which the gang would hold too much with a layout.
     pub fn new(
         gang: GangLayout<'a>,
-        nodes: Nodes<'a>,
+        tables: &'a Tables,
         exceeded: &'a dyn Fn(&[NodeRanks]) -> Option<HeldResource>,
     ) -> Self {
-        Self { gang, nodes, exceeded }
+        Self { gang, tables, exceeded }
     }
 
     /// Lays out a shape on the `free` rooms. `idle` gives the rooms of all nodes of the gang if nothing ran on them.
@@ -64,7 +64,7 @@ impl<'a> LimitedLayout<'a> {
     fn search(&self, shape: &GangShape, rooms: &[RankRoom]) -> Option<Vec<NodeRanks>> {
         search_by_kinds(
             rooms,
-            |room| (self.nodes.node_size(room.node), room.cores, room.ranks_max, &room.core_of_cpu),
+            |room| (self.tables.node_size(room.node), room.cores, room.ranks_max, &room.core_of_cpu),
             |chosen| self.gang.on_rooms(shape, chosen).ok(),
             |layout| (self.exceeded)(layout).is_none(),
         )

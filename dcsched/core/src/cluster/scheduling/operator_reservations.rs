@@ -10,7 +10,7 @@ use crate::cluster::priority::policy::{
     AllowList, MaintenanceWindow, SECOND_NS, SchedulingPolicy, SiteCalendar,
 };
 use crate::cluster::request::Request;
-use crate::cluster::{ClusterAction, JobId, SiteRules, Tables};
+use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_model::cluster::PolicyRequest;
 use dc_model::cluster::control::TaskChange;
 use dc_model::{StopReason, SubtaskId, Tick};
@@ -97,14 +97,14 @@ impl SiteCalendar {
     }
 }
 
-impl SiteRules<'_> {
+impl Tables {
     /// The reservations that attract a job, are open, and last until its time limit.
-    pub(super) fn open_attracting_reservations(self, priority_key: PriorityKey) -> Vec<usize> {
-        self.reservations_open_to(priority_key.id, self.tables.queue_index.subqueue(priority_key.subqueue))
+    pub(super) fn open_attracting_reservations(&self, priority_key: PriorityKey) -> Vec<usize> {
+        self.reservations_open_to(priority_key.id, self.queue_index.subqueue(priority_key.subqueue))
     }
 
-    pub(crate) fn reservations_open_to(self, id: JobId, subqueue: &Subqueue) -> Vec<usize> {
-        let index = &self.tables.queue_index;
+    pub(crate) fn reservations_open_to(&self, id: JobId, subqueue: &Subqueue) -> Vec<usize> {
+        let index = &self.queue_index;
         let mut open = subqueue.rules.attracted_by.clone();
         open.retain(|at| {
             let window = index.calendar().reservation_window(*at, index.now());
@@ -116,8 +116,8 @@ impl SiteRules<'_> {
     }
 
     /// The reservation that ends first among those in which jobs run, and when.
-    pub(crate) fn next_reservation_end(self) -> Option<(Tick, usize)> {
-        let index = &self.tables.queue_index;
+    pub(crate) fn next_reservation_end(&self) -> Option<(Tick, usize)> {
+        let index = &self.queue_index;
         let running = index.jobs_in_reservations();
         let first_from =
             |at: usize| running.range((at, JobId::MIN)..).next().map(|(reservation, _)| *reservation);
@@ -129,7 +129,7 @@ impl SiteRules<'_> {
 
 /// Lowers the time limit of each running task of an array to the time that it has had. The other tasks keep waiting.
 fn time_out_running_tasks(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-    let Some(live) = tables.jobs.require_live(id) else { return };
+    let live = &tables.jobs[id].live;
     let mut by_seconds: BTreeMap<u32, Vec<SubtaskId>> = BTreeMap::new();
     for running in live.job.iter().flat_map(|job| job.all_running()) {
         let launched_at =
@@ -149,7 +149,7 @@ pub(crate) fn stop_jobs_of_ended_reservations(
     out: &mut Vec<ClusterAction>,
 ) -> Vec<Request> {
     let mut requests = Vec::new();
-    while let Some((end, at)) = tables.rules().next_reservation_end()
+    while let Some((end, at)) = tables.next_reservation_end()
         && end <= now
     {
         let why = format!(
@@ -164,7 +164,7 @@ pub(crate) fn stop_jobs_of_ended_reservations(
             .collect();
         for id in jobs {
             tables.queue_index.remove_from_reservation(at, id);
-            if tables.queues().is_scheduled_per_task(id) {
+            if tables.is_scheduled_per_task(id) {
                 time_out_running_tasks(tables, now, id, out);
                 continue;
             }

@@ -50,7 +50,7 @@ fn set_eligibility(
     let mut eligibility = eligibility::check_eligibility(tables, priority_key, awaited)?;
     subtract_earlier_claims(tables, &mut eligibility)?;
     if !priority_key.is_regular_turn {
-        let cores_due = tables.queues().cores_due_after_move(priority_key.id);
+        let cores_due = tables.cores_due_after_move(priority_key.id);
         eligibility.left.cores = eligibility.left.cores.min(cores_due);
         eligibility.is_limited = true;
     }
@@ -73,10 +73,10 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
     for claim in earlier {
         let mut claimed = HeldAmounts { runs: claim.runs, ..HeldAmounts::NONE };
         for (node, amount) in &claim.claimed {
-            claimed.add(&tables.placement().amounts_of_take(claim.priority_key.id, *node, amount));
+            claimed.add(&tables.amounts_of_take(claim.priority_key.id, *node, amount));
         }
         let subqueue = index.subqueue(claim.priority_key.subqueue);
-        let length_ns = tables.rules().core_holding_duration(claim.priority_key.id).limit_ns.unwrap_or(0);
+        let length_ns = tables.core_holding_duration(claim.priority_key.id).limit_ns.unwrap_or(0);
         promised.push(PromisedUse { subqueue, amounts: claimed, length_ns });
         let counters = &subqueue.rules.counters;
         for (at, (limit, resource)) in index.subqueue(priority_key.subqueue).held_limits().enumerate() {
@@ -89,7 +89,7 @@ fn subtract_earlier_claims(tables: &Tables, eligibility: &mut JobEligibility) ->
         }
     }
     eligibility::leave_room_in_budgets(tables, eligibility, &promised);
-    let least = tables.queues().min_amounts_to_start(priority_key.id);
+    let least = tables.min_amounts_to_start(priority_key.id);
     if least.first_above(&eligibility.left).is_some() { Err(BlockedScope::Job) } else { Ok(()) }
 }
 
@@ -101,7 +101,7 @@ fn start_victim_search(tables: &mut Tables, now: Tick, next_search: Tick) -> Vic
     let index = &tables.queue_index;
     let mut classes: BTreeSet<_> =
         index.heads().iter().map(|head| index.subqueue(head.subqueue).preemption_class()).collect();
-    classes.retain(|class| tables.queues().could_preempt(*class));
+    classes.retain(|class| tables.could_preempt(*class));
     if !classes.is_empty() && now < next_search {
         tables.pass.schedule_pass_at(next_search);
         classes.clear();
@@ -168,17 +168,17 @@ impl Cluster {
                 skipped = 0;
             }
             step::create_step_pools(&mut self.tables, id);
-            let has_room = match self.tables.allocations().allocation_pools(id, allocation) {
+            let has_room = match self.tables.allocation_pools(id, allocation) {
                 Some(pools) => pools.values().any(|pool| pool.free_count() > 0),
                 None => false,
             };
             // A step may have no pools because its nodes are lost, and then has to fail.
-            let is_served = has_room || self.tables.allocations().pool_copy_of_step(id).is_some();
+            let is_served = has_room || self.tables.pool_copy_of_step(id).is_some();
             if is_served && self.schedule_job(now, id, &mut scan_budget, out) != PlacementResult::Placed {
                 skipped += 1;
             }
             // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.
-            let has_others = id == allocation || self.tables.allocations().has_steps_with_pools(allocation);
+            let has_others = id == allocation || self.tables.has_steps_with_pools(allocation);
             let continues = (has_room || has_others) && skipped <= SKIPPED_JOBS_MAX;
             last_allocation = allocation;
             next_job = if continues { id.next() } else { JobId::MAX };
@@ -208,12 +208,12 @@ impl Cluster {
             }
             // A moved job may have got its cores in its extra turn.
             if self.tables.pass.claim_of(priority_key.id).is_some()
-                || !self.tables.queues().is_still_pending(priority_key)
+                || !self.tables.is_still_pending(priority_key)
             {
                 walk.continue_subqueue(&self.tables, priority_key);
                 continue;
             }
-            if !self.tables.jobs().is_waiting_for_nodes(priority_key.id) {
+            if !self.tables.is_waiting_for_nodes(priority_key.id) {
                 self.ensure_job_decoded(now, priority_key.id, out);
             }
             let mut is_served =
@@ -222,10 +222,7 @@ impl Cluster {
                     Err(BlockedScope::Job) => false,
                     Ok(served) => served == PlacementResult::Placed,
                 };
-            if may_preempt
-                && priority_key.is_regular_turn
-                && self.tables.queues().is_still_pending(priority_key)
-            {
+            if may_preempt && priority_key.is_regular_turn && self.tables.is_still_pending(priority_key) {
                 is_served |= self.search_victims(now, priority_key, &mut search, out);
             }
             skipped += usize::from(!is_served);
@@ -248,7 +245,7 @@ impl Cluster {
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> Result<PlacementResult, BlockedScope> {
-        for reservation in self.tables.rules().open_attracting_reservations(priority_key) {
+        for reservation in self.tables.open_attracting_reservations(priority_key) {
             set_eligibility(&mut self.tables, priority_key, awaited)?;
             self.tables.pass.enter_reservation(reservation);
             let reserved = self.tables.pass.backfill_reservations().len();
@@ -261,7 +258,7 @@ impl Cluster {
             }
             self.tables.pass.end_turn();
             self.tables.update_queue_index(out);
-            if !self.tables.queues().is_still_pending(priority_key) {
+            if !self.tables.is_still_pending(priority_key) {
                 return Ok(PlacementResult::Placed);
             }
         }
@@ -282,7 +279,7 @@ impl Cluster {
         self.tables.pass.end_turn();
         self.tables.update_queue_index(out);
         if !had_cores && self.tables.queue_index.jobs_with_cores().contains(&priority_key.id) {
-            if !self.tables.queues().is_still_pending(priority_key) {
+            if !self.tables.is_still_pending(priority_key) {
                 self.tables.pass.drop_backfill_reservations(priority_key.id);
             }
             self.tables.pass.count_start();
@@ -296,13 +293,13 @@ impl Cluster {
         let mut turns: Vec<PriorityKey> =
             self.tables.pass.claims().iter().map(|claim| claim.priority_key).collect();
         for id in self.preemption.take_shrunk_gangs() {
-            turns.extend(self.tables.queues().priority_key(id));
+            turns.extend(self.tables.priority_key(id));
         }
         for priority_key in turns {
             let id = priority_key.id;
-            let had = self.tables.placement().cores_on_claimed_nodes(id);
+            let had = self.tables.cores_on_claimed_nodes(id);
             let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
-            let was_eligible = self.tables.queues().is_still_pending(priority_key)
+            let was_eligible = self.tables.is_still_pending(priority_key)
                 && self
                     .schedule_if_eligible(now, priority_key, &mut BTreeSet::new(), &mut scan_budget, out)
                     .is_ok();
@@ -318,7 +315,7 @@ impl Cluster {
                 is_unmet = !claim.claimed.is_empty();
                 is_pending = self.preemption.is_claim_pending(&self.tables, claim);
             }
-            let continues = may_start && self.tables.queues().is_still_pending(priority_key);
+            let continues = may_start && self.tables.is_still_pending(priority_key);
             if continues && is_pending {
                 licenses::claim_licenses(&mut self.tables, id, 0);
             } else {
@@ -340,10 +337,10 @@ impl Cluster {
     fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let incomplete: Vec<JobId> = self.tables.queue_index.incomplete_allocations().collect();
         for id in incomplete {
-            if !self.tables.allocations().needs_replacement_node(id) {
+            if !self.tables.needs_replacement_node(id) {
                 self.tables.queue_index.mark_allocation_complete(id);
-            } else if let Some(priority_key) = self.tables.queues().priority_key(id)
-                && self.tables.queues().is_still_pending(priority_key)
+            } else if let Some(priority_key) = self.tables.priority_key(id)
+                && self.tables.is_still_pending(priority_key)
             {
                 let mut scan_budget = NODE_SCANS_PER_PASS_MAX;
                 _ = self.schedule_if_eligible(now, priority_key, &mut BTreeSet::new(), &mut scan_budget, out);
@@ -352,7 +349,7 @@ impl Cluster {
             }
         }
         for array in replacement::arrays_with_lost_nodes(&mut self.tables) {
-            if let Some(priority_key) = self.tables.queues().priority_key(array)
+            if let Some(priority_key) = self.tables.priority_key(array)
                 && set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_ok()
             {
                 replacement::replace_lost_nodes(&mut self.tables, array, out);
@@ -371,11 +368,11 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) -> bool {
         let scope = self.preemption.preemption_scope(&mut self.tables.effects(out), priority_key.id);
-        if scope == PreemptionScope::Nothing || self.tables.jobs().is_client_absent(priority_key.id) {
+        if scope == PreemptionScope::Nothing || self.tables.is_client_absent(priority_key.id) {
             return false;
         }
         let mut requests = None;
-        let attracting = self.tables.rules().open_attracting_reservations(priority_key);
+        let attracting = self.tables.open_attracting_reservations(priority_key);
         for reservation in attracting.into_iter().map(Some).chain([None]) {
             if requests.is_some()
                 || set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_err()

@@ -49,12 +49,12 @@ pub(super) fn assign_cores(
         let step = unequal_nodes::assign_mapped_shares(tables, now, id, &placed, demand.piece_mem_bytes);
         return (placed.ranks * piece, Some(step));
     }
-    let available = tables.placement().available_cores(id, request, node, demand);
+    let available = tables.available_cores(id, request, node, demand);
     let available = available.min(cores_max.next_multiple_of(piece));
-    if tables.jobs().job_with_gres(id).is_some() && !request.exclusive {
+    if tables.job_with_gres(id).is_some() && !request.exclusive {
         return (available, Some(gres::assign_gres_shares(tables, now, id, node, available, demand)));
     }
-    let Some(pool) = tables.allocations().core_pool_for_job(id, node) else { return (0, None) };
+    let Some(pool) = tables.core_pool_for_job(id, node) else { return (0, None) };
     let count = if request.exclusive { pool.free_count() } else { available };
     let pieces = available / piece;
     let memory_bytes = if request.exclusive && demand.piece_mem_bytes > 0 {
@@ -64,12 +64,12 @@ pub(super) fn assign_cores(
             None => 0,
         };
         let missing_nodes = request.nodes_min.saturating_sub(held_nodes).max(1);
-        let part_bytes = tables.placement().amounts_left_for_run().mem_bytes / u64::from(missing_nodes);
+        let part_bytes = tables.amounts_left_for_run().mem_bytes / u64::from(missing_nodes);
         pool.memory_free_bytes().min(part_bytes.max(demand.piece_mem_bytes))
     } else {
         u64::from(pieces).saturating_mul(demand.piece_mem_bytes).min(pool.memory_free_bytes())
     };
-    let ranks = pieces * tables.placement().ranks_per_piece(id, demand);
+    let ranks = pieces * tables.ranks_per_piece(id, demand);
     let cores = gres::pick_share_cores(tables, id, node, count, ranks);
     if cores.is_empty() {
         return (0, None);
@@ -103,10 +103,10 @@ pub(crate) fn take_node_share(
     memory_bytes: u64,
 ) -> Option<(u32, Vec<JobEvent>)> {
     let memory_max_bytes = if memory_bytes > 0 { Some(memory_bytes) } else { None };
-    let granted_bytes = if memory_bytes > 0 && tables.jobs().is_exclusive(id) { 0 } else { memory_bytes };
-    let is_array = tables.jobs().is_array_of_subtasks(id);
+    let granted_bytes = if memory_bytes > 0 && tables.is_exclusive(id) { 0 } else { memory_bytes };
+    let is_array = tables.is_array_of_subtasks(id);
     let memory_bytes = match memory_bytes {
-        0 if is_array => tables.placement().memory_share_of_cores(id, node_id, cores.len() as u32, 0),
+        0 if is_array => tables.memory_share_of_cores(id, node_id, cores.len() as u32, 0),
         bytes => bytes,
     };
     let pool = tables.core_pool_for_job_mut(id, node_id)?;
@@ -121,10 +121,10 @@ pub(crate) fn take_node_share(
     eligibility::track_taken_resources(tables, node_id, &taken);
     let mut node_share = NodeShare::new(node_id, cores, memory_bytes, count_gpus(&devices));
     node_share.has_memory_per_core = is_array;
-    node_share.gpus_milli = gpus_milli(&devices, tables.nodes().node_size(node_id));
-    let ranks_per_node = tables.jobs().require_entry(id)?.resource_request.nodes.ranks_per_node;
-    let node = tables.nodes.require_live_mut(node_id)?;
-    let live = tables.jobs.require_live_mut(id)?;
+    node_share.gpus_milli = gpus_milli(&devices, tables.node_size(node_id));
+    let ranks_per_node = tables.jobs[id].resource_request.nodes.ranks_per_node;
+    let node = &mut tables.nodes[node_id];
+    let live = &mut tables.jobs[id].live;
     node.jobs.insert(id);
     let number = live.node_shares.add(node_share);
     let spec = NodeShareSpec {
@@ -173,15 +173,14 @@ fn choose_subtask_nodes(
     } else {
         NodeOfferMode::Enough
     };
-    let mut nodes = tables.placement().offered_nodes(id, request, demand, offer, scan_budget);
-    let nodes_min = if request.nodes_min > 1 { tables.placement().nodes_needed(id) as usize } else { 1 };
+    let mut nodes = tables.offered_nodes(id, request, demand, offer, scan_budget);
+    let nodes_min = if request.nodes_min > 1 { tables.nodes_needed(id) as usize } else { 1 };
     let is_new = live.node_shares.is_empty();
     if nodes.is_empty() && is_new {
         // A job that needs only one core has the first that becomes free, without a reservation.
-        let needs_more =
-            demand.piece > 1 || demand.piece_mem_bytes > 0 || tables.jobs().job_with_gres(id).is_some();
+        let needs_more = demand.piece > 1 || demand.piece_mem_bytes > 0 || tables.job_with_gres(id).is_some();
         let is_overdue = matches!(tables.pass.eligibility(), Some(turn) if turn.priority_key.is_overdue());
-        if request.exclusive || needs_more || is_overdue || tables.placement().new_nodes_left(id) == 0 {
+        if request.exclusive || needs_more || is_overdue || tables.new_nodes_left(id) == 0 {
             return Err(WholeJobRequest::for_pieces(nodes_min, request, demand));
         }
     }
@@ -203,9 +202,9 @@ fn choose_subtask_nodes(
 fn cores_within_limits(tables: &Tables, id: JobId, demand: CoreDemand) -> u64 {
     let Some(eligibility) = tables.pass.eligibility() else { return demand.cores };
     // An exclusive job counts by its nodes, each of which is checked.
-    let is_counted_by_nodes = eligibility.is_limited && tables.allocations().holds_whole_nodes(id);
+    let is_counted_by_nodes = eligibility.is_limited && tables.holds_whole_nodes(id);
     let cores = if is_counted_by_nodes { demand.cores } else { demand.cores.min(eligibility.left.cores) };
-    if eligibility.left.runs < u64::MAX && tables.queues().is_scheduled_per_task(id) {
+    if eligibility.left.runs < u64::MAX && tables.is_scheduled_per_task(id) {
         return cores.min(eligibility.left.runs.saturating_mul(demand.piece.max(1).into()));
     }
     cores
@@ -219,8 +218,7 @@ fn is_node_spent(
     node: NodeId,
     demand: CoreDemand,
 ) -> bool {
-    let placement = tables.placement();
-    !placement.can_use_node(id, request, node) || placement.available_cores(id, request, node, demand) == 0
+    !tables.can_use_node(id, request, node) || tables.available_cores(id, request, node, demand) == 0
 }
 
 /// The part of the first node if `left` cores are spread over so many nodes.
@@ -240,9 +238,8 @@ impl Cluster {
         scan_budget: &mut u32,
         out: &mut Vec<ClusterAction>,
     ) -> PlacementResult {
-        let policy =
-            self.tables.durable.jobs.get(&id).and_then(|entry| entry.resource_request.policy.clone());
-        let tmp_bytes = match self.tables.durable.jobs.get(&id) {
+        let policy = self.tables.jobs.get(id).and_then(|entry| entry.resource_request.policy.clone());
+        let tmp_bytes = match self.tables.jobs.get(id) {
             Some(entry) => entry.resource_request.tmp_bytes,
             None => 0,
         };
@@ -256,8 +253,8 @@ impl Cluster {
             return self.place_job(now, id, scan_budget, out);
         }
         let eligibility = self.tables.pass.eligibility().copied();
-        let was_undecided = self.tables.jobs().is_queue_undecided(id);
-        let mut choices = self.tables.rules().constraint_choices(id).into_iter();
+        let was_undecided = self.tables.is_queue_undecided(id);
+        let mut choices = self.tables.constraint_choices(id).into_iter();
         let result = loop {
             self.tables.pass.try_constraint_choice(id, choices.next());
             let result = self.place_job(now, id, scan_budget, out);
@@ -267,7 +264,7 @@ impl Cluster {
         };
         self.tables.pass.clear_constraint_choice();
         let Some(eligibility) = eligibility else { return result };
-        if was_undecided && !self.tables.jobs().is_queue_undecided(id) {
+        if was_undecided && !self.tables.is_queue_undecided(id) {
             multi_queue::record_chosen_queue(&mut self.tables, now, &eligibility, out);
         }
         if result == PlacementResult::Placed {
@@ -288,7 +285,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) -> PlacementResult {
         if self.tables.durable.allocations.contains_key(&id) {
-            if !self.tables.allocations().is_moving_placeholder(id)
+            if !self.tables.is_moving_placeholder(id)
                 && !allocation::place_allocation(&mut self.tables, now, id, scan_budget, out)
             {
                 return PlacementResult::NeedsReservation;
@@ -306,7 +303,7 @@ impl Cluster {
             }
         }
         self.ensure_job_decoded(now, id, out);
-        let Some(entry) = self.tables.durable.jobs.get(&id) else { return PlacementResult::NoFit };
+        let Some(entry) = self.tables.jobs.get(id) else { return PlacementResult::NoFit };
         let request = entry.resource_request.nodes.clone();
         let Some(live) = self.tables.jobs.live(id) else { return PlacementResult::NoFit };
         let Some(job) = &live.job else { return PlacementResult::NoFit };
@@ -352,7 +349,7 @@ impl Cluster {
                 if left == 0 || request.exclusive && is_node_spent(&self.tables, id, &request, node, demand) {
                     break;
                 }
-                if !self.tables.placement().limits_allow_node(id, node, None) {
+                if !self.tables.limits_allow_node(id, node, None) {
                     continue;
                 }
                 let most = cores_for_next_node(left, if spreads { nodes.len() - at } else { 1 }, demand);

@@ -73,7 +73,7 @@ impl ExpectedReleases {
         }
         let mut releases = Vec::new();
         let changed_running = changed.iter().filter(|id| running.contains(id));
-        tables.queues().add_expected_releases(changed_running, self.basis, &mut releases);
+        tables.add_expected_releases(changed_running, self.basis, &mut releases);
         for release in releases {
             self.nodes_by_job.entry(release.job).or_default().push(release.node);
             self.by_node.entry(release.node).or_default().push(release);

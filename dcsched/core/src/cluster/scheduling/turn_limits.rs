@@ -8,40 +8,40 @@ use crate::cluster::priority::limit_table::AppliedLimit;
 use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::shape::{NodeShape, ShapeDemand, ShapeLimits};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, JobKind, NodeId, Placement};
+use crate::cluster::{JobId, JobKind, NodeId, Tables};
 use std::collections::BTreeSet;
 
 /// What a job would take of each of its nodes.
 pub(crate) type NodeTakes = [(NodeId, ResourceAmount)];
 
-impl<'a> Placement<'a> {
+impl Tables {
     /// The job that has its turn, if a limit or a budget bounds what it holds.
-    fn limited_turn(self) -> Option<(&'a JobEligibility, &'a Subqueue)> {
-        let eligibility = self.tables.pass.eligibility().filter(|eligibility| eligibility.is_limited)?;
-        Some((eligibility, self.tables.queue_index.subqueue(eligibility.priority_key.subqueue)))
+    fn limited_turn(&self) -> Option<(&JobEligibility, &Subqueue)> {
+        let eligibility = self.pass.eligibility().filter(|eligibility| eligibility.is_limited)?;
+        Some((eligibility, self.queue_index.subqueue(eligibility.priority_key.subqueue)))
     }
 
-    pub(crate) fn is_turn_limited(self) -> bool {
+    pub(crate) fn is_turn_limited(&self) -> bool {
         self.limited_turn().is_some()
     }
 
     /// Whether a job counts with all of a node already, so that more of its cores add nothing.
-    pub(crate) fn has_whole_node(self, id: JobId, node: NodeId) -> bool {
-        self.tables.allocations().holds_whole_nodes(id) && self.tables.jobs().cores_on(id, node) > 0
+    pub(crate) fn has_whole_node(&self, id: JobId, node: NodeId) -> bool {
+        self.holds_whole_nodes(id) && self.cores_on(id, node) > 0
     }
 
     /// What counts against limits if a job takes this of a node.
-    pub(crate) fn amounts_of_take(self, id: JobId, node: NodeId, take: &ResourceAmount) -> HeldAmounts {
+    pub(crate) fn amounts_of_take(&self, id: JobId, node: NodeId, take: &ResourceAmount) -> HeldAmounts {
         if self.has_whole_node(id, node) {
             return HeldAmounts { mem_bytes: take.mem_bytes, ..HeldAmounts::NONE };
         }
-        let gpu_types = &self.tables.queue_index.policy().limited_gpu_types;
-        let is_whole = self.tables.allocations().holds_whole_nodes(id);
-        HeldAmounts::of_take(take, self.tables.nodes().node_size(node), is_whole, gpu_types)
+        let gpu_types = &self.queue_index.policy().limited_gpu_types;
+        let is_whole = self.holds_whole_nodes(id);
+        HeldAmounts::of_take(take, self.node_size(node), is_whole, gpu_types)
     }
 
     /// What the job may still take, or what the next task may take if it is an array.
-    pub(crate) fn amounts_left_for_run(self) -> HeldAmounts {
+    pub(crate) fn amounts_left_for_run(&self) -> HeldAmounts {
         let Some((eligibility, subqueue)) = self.limited_turn() else { return HeldAmounts::UNLIMITED };
         let mut left = eligibility.left;
         for (limit, resource) in subqueue.held_limits().filter(|(limit, _)| limit.group.is_none()) {
@@ -51,17 +51,22 @@ impl<'a> Placement<'a> {
     }
 
     /// How many of these nodes a limit on nodes counts already, and how many others it allows.
-    fn nodes_under(self, id: JobId, limit: &AppliedLimit, nodes: impl Iterator<Item = NodeId>) -> (u64, u64) {
-        let counters = self.tables.queue_index.limits();
+    fn nodes_under(
+        &self,
+        id: JobId,
+        limit: &AppliedLimit,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> (u64, u64) {
+        let counters = self.queue_index.limits();
         let counted = match limit.group {
             Some(group) => &counters.of_group(group).cores_by_node,
-            None if self.tables.jobs().kind(id) == Some(JobKind::Array) => return (0, limit.max),
+            None if self.job_kind(id) == Some(JobKind::Array) => return (0, limit.max),
             None => counters.nodes_of_job(id),
         };
-        let mut promised: BTreeSet<NodeId> = self.tables.pass.cores_taken_in_turn().keys().copied().collect();
+        let mut promised: BTreeSet<NodeId> = self.pass.cores_taken_in_turn().keys().copied().collect();
         // Jobs under the same limit that have preempted earlier will get their nodes.
-        for claim in self.tables.pass.claims().iter().take_while(|claim| claim.priority_key.id != id) {
-            let of_claim = &self.tables.queue_index.subqueue(claim.priority_key.subqueue).rules.counters;
+        for claim in self.pass.claims().iter().take_while(|claim| claim.priority_key.id != id) {
+            let of_claim = &self.queue_index.subqueue(claim.priority_key.subqueue).rules.counters;
             if matches!(limit.group, Some(group) if counters.is_among(group, of_claim)) {
                 promised.extend(claim.claimed.keys());
             }
@@ -71,13 +76,13 @@ impl<'a> Placement<'a> {
         (known as u64, limit.max.saturating_sub(used as u64))
     }
 
-    fn node_limits(self) -> impl Iterator<Item = &'a AppliedLimit> {
+    fn node_limits(&self) -> impl Iterator<Item = &AppliedLimit> {
         let limits = self.limited_turn().into_iter().flat_map(|(_, subqueue)| subqueue.held_limits());
         limits.filter(|(_, resource)| *resource == HeldResource::Nodes).map(|(limit, _)| limit)
     }
 
     /// The resource of which the job that has its turn would hold too much after these takes.
-    pub(crate) fn exceeded_resource(self, id: JobId, takes: &NodeTakes) -> Option<HeldResource> {
+    pub(crate) fn exceeded_resource(&self, id: JobId, takes: &NodeTakes) -> Option<HeldResource> {
         self.limited_turn()?;
         let mut amounts = HeldAmounts::NONE;
         for (node, take) in takes {
@@ -96,7 +101,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Whether the limits allow a job the least that it could take of a node. A script has a `shape`.
-    pub(crate) fn limits_allow_node(self, id: JobId, node: NodeId, shape: Option<&ShapeDemand>) -> bool {
+    pub(crate) fn limits_allow_node(&self, id: JobId, node: NodeId, shape: Option<&ShapeDemand>) -> bool {
         if !self.is_turn_limited() {
             return true;
         }
@@ -108,8 +113,8 @@ impl<'a> Placement<'a> {
     }
 
     /// What a script takes of a node for a request. A whole node comes with all its cores and devices.
-    fn take_of_shape(self, demand: &ShapeDemand, node: NodeId, requested: ResourceAmount) -> ResourceAmount {
-        let Some(live) = self.tables.nodes.live(node).filter(|_| demand.request.is_exclusive) else {
+    fn take_of_shape(&self, demand: &ShapeDemand, node: NodeId, requested: ResourceAmount) -> ResourceAmount {
+        let Some(live) = self.nodes.live(node).filter(|_| demand.request.is_exclusive) else {
             return requested;
         };
         let mut whole = capacity_of(&live.cores);
@@ -118,7 +123,7 @@ impl<'a> Placement<'a> {
     }
 
     pub(crate) fn exceeded_by_shape(
-        self,
+        &self,
         id: JobId,
         demand: &ShapeDemand,
         shape: &[NodeShape],
@@ -133,20 +138,20 @@ impl<'a> Placement<'a> {
     }
 
     /// The bounds within which a shape is searched. They count on nodes that other jobs under the same limit have.
-    pub(crate) fn shape_limits(self) -> ShapeLimits<'a> {
-        ShapeLimits::new(self.tables, self.amounts_left_for_run())
+    pub(crate) fn shape_limits(&self) -> ShapeLimits<'_> {
+        ShapeLimits::new(self, self.amounts_left_for_run())
     }
 
     /// How many nodes a job may get that no limit on nodes counts yet.
-    pub(crate) fn new_nodes_left(self, id: JobId) -> u64 {
+    pub(crate) fn new_nodes_left(&self, id: JobId) -> u64 {
         let others = self.node_limits().map(|limit| self.nodes_under(id, limit, std::iter::empty()).1);
         others.min().unwrap_or(u64::MAX)
     }
 
     /// How many times the limits allow a job this memory, and the devices for this many ranks, on a node.
-    pub(crate) fn fit_count_in_limits(self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+    pub(crate) fn fit_count_in_limits(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         let Some((eligibility, _)) = self.limited_turn() else { return u32::MAX };
-        let each = if self.tables.allocations().holds_whole_nodes(id) {
+        let each = if self.holds_whole_nodes(id) {
             HeldAmounts { mem_bytes, ..HeldAmounts::NONE }
         } else {
             self.amounts_of_take(id, node, &self.needed_resources(id, mem_bytes, ranks))
@@ -156,7 +161,7 @@ impl<'a> Placement<'a> {
 
     /// What ranks take of nodes. Each slot has a node with its numbers of ranks and cores.
     pub(crate) fn takes_of_ranks(
-        self,
+        &self,
         id: JobId,
         mem_bytes: u64,
         slots: &[(NodeId, u32, u32)],

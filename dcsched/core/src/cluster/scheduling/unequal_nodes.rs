@@ -12,7 +12,7 @@ use super::rank_layout::{
 use crate::cluster::priority::amounts::HeldResource;
 use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
-use crate::cluster::{JobId, NodeId, Placement, Tables};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::job::{CoreDemand, GangShape, JobRanks, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
@@ -22,21 +22,20 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy)]
 pub(crate) struct LayoutSearch<'a> {
     tables: &'a Tables,
-    placement: Placement<'a>,
 }
 
 impl<'a> LayoutSearch<'a> {
     pub fn new(tables: &'a Tables) -> Self {
-        Self { tables, placement: tables.placement() }
+        Self { tables }
     }
 
     /// The memory of a gang's ranks. Inside a batch job the rules of its queue apply to that job as a whole.
     fn gang_memory(self, id: JobId, spec: &JobSpec, shape: &GangShape) -> RankMemory {
         let memory = RankMemory::of_gang(spec, shape);
-        if self.tables.allocations().is_inside_allocation(id) {
+        if self.tables.is_inside_allocation(id) {
             return memory;
         }
-        memory.within(self.tables.queues().shape_rules_of(id))
+        memory.within(self.tables.shape_rules_of(id))
     }
 
     /// Whether the `memory_max` of its queue allows all ranks of a gang on one node.
@@ -47,7 +46,7 @@ impl<'a> LayoutSearch<'a> {
 
     /// Whether the limits of a gang and the `memory_max` of its queue allow this layout.
     pub(super) fn is_allowed(self, id: JobId, shape: &GangShape, layout: &[NodeRanks]) -> bool {
-        let Some(job) = self.tables.jobs().decoded_job(id) else { return false };
+        let Some(job) = self.tables.decoded_job(id) else { return false };
         let memory = self.gang_memory(id, job.spec(), shape);
         most_ranks_on_a_node(layout) <= Some(memory.ranks_fitting_in(u64::MAX))
             && self.exceeded_by(id, memory, layout).is_none()
@@ -55,17 +54,17 @@ impl<'a> LayoutSearch<'a> {
 
     /// The resource of which a gang would hold too much with a layout.
     fn exceeded_by(self, id: JobId, memory: RankMemory, layout: &[NodeRanks]) -> Option<HeldResource> {
-        if !self.placement.is_turn_limited() {
+        if !self.tables.is_turn_limited() {
             return None;
         }
-        let takes = self.placement.takes_of_ranks(id, memory.each_bytes, &slots_of(layout));
-        self.placement.exceeded_resource(id, &memory.counted_against_limits(takes))
+        let takes = self.tables.takes_of_ranks(id, memory.each_bytes, &slots_of(layout));
+        self.tables.exceeded_resource(id, &memory.counted_against_limits(takes))
     }
 
     /// The ranks that a waiting gang has nodes reserved or preempts for. These are the fewest that it can run with,
     /// unless each of so few needs more memory than even idle nodes have.
     pub(crate) fn shape_to_wait_for(self, id: JobId, request: &NodeRequest) -> Option<GangShape> {
-        let job = self.tables.jobs().decoded_job(id)?;
+        let job = self.tables.decoded_job(id)?;
         let fewest = job.min_shape()?;
         let gang = GangLayout { spec: job.spec(), request };
         if fewest.mem_bytes == 0 || gang.spec.options.ranks_min.is_none() {
@@ -90,17 +89,17 @@ impl<'a> LayoutSearch<'a> {
     /// What a job may take of a node now.
     fn free_room(self, id: JobId, spec: &JobSpec, node: NodeId, memory: RankMemory) -> RankRoom {
         let has_all_memory = memory.all_bytes < u64::MAX
-            && self.placement.ranks_fitting_besides_cores(id, node, memory.all_bytes) > 0;
+            && self.tables.ranks_fitting_besides_cores(id, node, memory.all_bytes) > 0;
         let mem_bytes = if has_all_memory { 0 } else { memory.each_bytes };
-        let ranks_max = self.placement.ranks_fitting_besides_cores(id, node, mem_bytes);
+        let ranks_max = self.tables.ranks_fitting_besides_cores(id, node, mem_bytes);
         let mut room = RankRoom {
             node,
-            cores: self.placement.free_cores_for(id, node),
+            cores: self.tables.free_cores_for(id, node),
             ranks_max: ranks_max.min(memory.ranks_fitting_in(u64::MAX)),
             core_of_cpu: BTreeMap::new(),
         };
         if spec.cpu_map().is_some()
-            && let Some(pool) = self.tables.allocations().core_pool_for_job(id, node)
+            && let Some(pool) = self.tables.core_pool_for_job(id, node)
         {
             room.add_cpus(pool, pool.pick_free_cores(pool.free_count()));
         }
@@ -117,7 +116,7 @@ impl<'a> LayoutSearch<'a> {
         demand: CoreDemand,
         ranks_max: u32,
     ) -> Option<NodeRanks> {
-        let job = self.tables.jobs().decoded_job(id)?;
+        let job = self.tables.decoded_job(id)?;
         if job.spec().is_gang() {
             return None;
         }
@@ -135,9 +134,9 @@ impl<'a> LayoutSearch<'a> {
         node: NodeId,
         ranks: &[u32],
     ) -> Option<(NodeRanks, RankMemory)> {
-        let job = self.tables.jobs().decoded_job(id)?;
+        let job = self.tables.decoded_job(id)?;
         let spec = job.spec();
-        let pool = self.tables.allocations().core_pool_for_job(id, node)?;
+        let pool = self.tables.core_pool_for_job(id, node)?;
         let mut placed = NodeRanks::on_any_cores(node, ranks.len() as u32, 0);
         let mut memory = RankMemory::of_subtasks(0);
         let mut mapped_cores = BTreeSet::new();
@@ -170,22 +169,22 @@ impl<'a> LayoutSearch<'a> {
     pub(crate) fn sort_for_layout(self, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {
             let tier = self.tables.nodes.live(*node).map(|live| live.tier);
-            (tier, self.placement.host_order_key(*node))
+            (tier, self.tables.host_order_key(*node))
         });
     }
 
     /// The rooms of all nodes that a job may use, as if they were idle.
     fn idle_rooms(self, id: JobId, gang: GangLayout<'_>, memory: RankMemory) -> Vec<RankRoom> {
-        let is_eligible = self.placement.node_eligibility(id, gang.request);
+        let is_eligible = self.tables.node_eligibility(id, gang.request);
         let mut nodes: Vec<NodeId> = self.tables.nodes.all_live().keys().copied().collect();
-        nodes.retain(|node| self.tables.nodes().is_node_usable_for(id, *node) && is_eligible(*node));
+        nodes.retain(|node| self.tables.is_node_usable_for(id, *node) && is_eligible(*node));
         self.sort_for_layout(&mut nodes);
         let mut rooms = Vec::new();
         for node in nodes {
-            if let Some(pool) = self.tables.allocations().core_pool_for_job(id, node) {
+            if let Some(pool) = self.tables.core_pool_for_job(id, node) {
                 let mut room = RankRoom::of_idle_pool(node, pool, gang.spec, memory);
                 if let Some(eligibility) = self.tables.pass.eligibility() {
-                    for cap in self.tables.rules().core_caps(eligibility, node) {
+                    for cap in self.tables.core_caps(eligibility, node) {
                         room.cores = room.cores.min(cap.max);
                     }
                 }
@@ -202,7 +201,7 @@ impl<'a> LayoutSearch<'a> {
         id: JobId,
         request: &NodeRequest,
     ) -> Option<(NodeRequest, WholeJobRequest)> {
-        let job = self.tables.jobs().decoded_job(id)?;
+        let job = self.tables.decoded_job(id)?;
         job.spec().cpu_map()?;
         let gang = GangLayout { spec: job.spec(), request };
         let shape = self.shape_to_wait_for(id, request).or_else(|| job.gang_shape())?;
@@ -210,7 +209,7 @@ impl<'a> LayoutSearch<'a> {
         let layout = gang.on_rooms(&shape, &rooms).ok()?;
         let mut only = Vec::new();
         for placed in &layout {
-            only.push(self.tables.nodes().node_name(placed.node).to_owned());
+            only.push(self.tables.node_name(placed.node).to_owned());
         }
         let whole = WholeJobRequest {
             nodes_min: layout.len(),
@@ -235,7 +234,7 @@ impl<'a> LayoutSearch<'a> {
             rooms.push(self.free_room(id, gang.spec, *node, memory));
         }
         let exceeded = |layout: &[NodeRanks]| self.exceeded_by(id, memory, layout);
-        let limited = LimitedLayout::new(gang, self.tables.nodes(), &exceeded);
+        let limited = LimitedLayout::new(gang, &self.tables, &exceeded);
         limited.lay_out(shape, &rooms, || self.idle_rooms(id, gang, memory))
     }
 
@@ -247,14 +246,14 @@ impl<'a> LayoutSearch<'a> {
         mut shape: GangShape,
         scan_budget: &mut u32,
     ) -> Option<(GangShape, Vec<NodeRanks>)> {
-        let job = self.tables.jobs().decoded_job(id)?;
-        if self.placement.ranks_by_layout(id, shape.rank_count()).is_some() {
+        let job = self.tables.decoded_job(id)?;
+        if self.tables.ranks_by_layout(id, shape.rank_count()).is_some() {
             return None;
         }
-        let request = &self.placement.amounts_left_for_run().limit_node_request(request);
+        let request = &self.tables.amounts_left_for_run().limit_node_request(request);
         let options = &job.spec().options;
         let do_nodes_decide_limits =
-            self.placement.is_turn_limited() && (request.exclusive || !options.resources.is_empty());
+            self.tables.is_turn_limited() && (request.exclusive || !options.resources.is_empty());
         let has_equal_memory =
             gang_memory_bytes(job.spec()) >= shape.mem_bytes.saturating_mul(shape.rank_count().into());
         let is_counting_enough = request.nodes_max == 0
@@ -272,7 +271,7 @@ impl<'a> LayoutSearch<'a> {
         let gang = GangLayout { spec: job.spec(), request };
         let piece = if job.spec().cpu_map().is_some() { 1 } else { shape.min_cores_per_rank() };
         let one_rank = CoreDemand { cores: u64::MAX, piece, piece_mem_bytes: 0 };
-        let mut nodes = self.placement.offered_nodes(id, request, one_rank, NodeOfferMode::All, scan_budget);
+        let mut nodes = self.tables.offered_nodes(id, request, one_rank, NodeOfferMode::All, scan_budget);
         if nodes.len() < request.nodes_min as usize {
             return None;
         }
@@ -280,8 +279,8 @@ impl<'a> LayoutSearch<'a> {
         loop {
             match self.lay_out_shape(id, gang, &mut shape, &nodes) {
                 Ok(mut layout) => {
-                    if shape.ranks.len() == 1 && self.placement.has_ordered_nodes(id) {
-                        layout.sort_by_cached_key(|placed| self.placement.host_order_key(placed.node));
+                    if shape.ranks.len() == 1 && self.tables.has_ordered_nodes(id) {
+                        layout.sort_by_cached_key(|placed| self.tables.host_order_key(placed.node));
                     }
                     return Some((shape, layout));
                 }
@@ -298,7 +297,7 @@ pub(super) fn pick_mapped_cores(
     node: NodeId,
     ranks: &[&BTreeSet<u32>],
 ) -> Vec<u32> {
-    let each = tables.jobs().gres_request(id).cloned().unwrap_or_default();
+    let each = tables.gres_request(id).cloned().unwrap_or_default();
     let Some(pool) = tables.core_pool_for_job_mut(id, node) else { return Vec::new() };
     let mut free = pool.device_pool.free.clone();
     let mut devices = Vec::new();

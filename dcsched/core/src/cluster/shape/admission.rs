@@ -6,7 +6,7 @@ use crate::cluster::nearness::NearnessRule;
 use crate::cluster::priority::amounts::HeldAmounts;
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::scheduling::features::narrowing_options_text;
-use crate::cluster::{Admission, AllowList, JobId, NodeId, Nodes};
+use crate::cluster::{AllowList, JobId, NodeId, Tables};
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
 use dc_model::syntax::size::format_size;
@@ -162,39 +162,37 @@ impl ShapeDemand {
     }
 }
 
-impl<'a> Nodes<'a> {
-    pub(crate) fn node_size(self, node: NodeId) -> Option<&'a NodeSize> {
-        self.tables.durable.nodes.get(&node)?.size.as_ref()
+impl Tables {
+    pub(crate) fn node_size(&self, node: NodeId) -> Option<&NodeSize> {
+        self.durable.nodes.get(&node)?.size.as_ref()
     }
-}
 
-impl Admission<'_> {
     /// What a submitted job with an allocation, or with one for each task, asks for in a queue.
-    pub(crate) fn submitted_demand(self, request: &ResourceRequest, queue: usize) -> Option<ShapeDemand> {
+    pub(crate) fn submitted_demand(&self, request: &ResourceRequest, queue: usize) -> Option<ShapeDemand> {
         let shape = match (&request.shape, &request.own_allocation) {
             (Some(shape), holds) if holds.is_some() || shape.has_task_allocations => {
                 ShapeRequest::clone(shape)
             }
             (_, holds) => ShapeRequest::from_equal_nodes(holds.as_ref()?, request.scheduling.mem_bytes),
         };
-        Some(ShapeDemand::new(shape, self.tables.queue_index.policy().queues[queue].shape_rules))
+        Some(ShapeDemand::new(shape, self.queue_index.policy().queues[queue].shape_rules))
     }
 
     /// The offers of the nodes that match alternative number `choice` of a job's constraint, the smallest first. With
     /// `is_abridged`, the offers may lack node numbers, and equal nodes that the job cannot need are left out.
     fn idle_offers(
-        self,
+        &self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
         choice: usize,
         is_abridged: bool,
     ) -> IdleOffers {
-        let tables = self.tables;
+        let tables = self;
         let policy = tables.queue_index.policy();
         let nodes = request.node_request();
         let asked = request.policy();
-        let queue_size = tables.queues().queue_size(queue);
+        let queue_size = tables.queue_size(queue);
         let shape = &demand.request;
         let is_plain = nodes.only.is_empty()
             && nodes.except.is_empty()
@@ -214,8 +212,8 @@ impl Admission<'_> {
             }
             is_open = queue_size.node_sizes.len() < queue_size.node_count;
         } else {
-            for node in tables.queues().nodes_in_queue(queue) {
-                let name = tables.nodes().node_name(node);
+            for node in tables.nodes_in_queue(queue) {
+                let name = tables.node_name(node);
                 if nodes.allows_node(name) && policy.allows_node(request, choice, name) {
                     match self.idle_offer_of_node(demand, node) {
                         Some(offer) => offers.push(offer),
@@ -225,7 +223,7 @@ impl Admission<'_> {
             }
         }
         let may_grow = nodes.only.is_empty();
-        let on_demand_sizes = tables.rules().on_demand_node_sizes(queue);
+        let on_demand_sizes = tables.on_demand_node_sizes(queue);
         if may_grow && !on_demand_sizes.is_empty() && policy.allows_new_nodes(request) {
             for &(cores, mem_bytes) in on_demand_sizes {
                 let size = NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() };
@@ -234,22 +232,22 @@ impl Admission<'_> {
         }
         if offers.is_empty() {
             is_open |= queue_size.node_count == 0 && is_plain
-                || may_grow && tables.rules().may_suitable_node_join(request, choice, queue)
+                || may_grow && tables.may_suitable_node_join(request, choice, queue)
                 || tables.durable.nodes.is_empty();
         }
         if let Some(reserved) = policy.reserved_cores_of(asked) {
             offers.iter_mut().for_each(|offer| offer.cores = offer.cores.min(reserved));
         }
-        tables.placement().mark_required_offers(demand, &mut offers);
+        tables.mark_required_offers(demand, &mut offers);
         offers.sort_by_key(|offer| (offer.all_gpus, offer.all_cores));
         IdleOffers { offers, is_open }
     }
 
     /// What a job could have of a node if that were idle; `None` if the node's size is unknown.
-    fn idle_offer_of_node(self, demand: &ShapeDemand, node: NodeId) -> Option<NodeOffer> {
-        let mut offer = demand.idle_offer(node, self.tables.nodes().node_size(node)?);
+    fn idle_offer_of_node(&self, demand: &ShapeDemand, node: NodeId) -> Option<NodeOffer> {
+        let mut offer = demand.idle_offer(node, self.node_size(node)?);
         if demand.request.binds_cores_to_gpus
-            && let Some(live) = self.tables.nodes.live(node)
+            && let Some(live) = self.nodes.live(node)
             && live.cores.core_count() > 0
         {
             let idle = live.cores.shared_pool(&Default::default(), &live.cores.device_pool.all);
@@ -261,16 +259,16 @@ impl Admission<'_> {
     /// The shape with the fewest nodes that a job would get in a queue of idle nodes. `None` if that depends on nodes
     /// of an unknown size. An error is a one-line message.
     pub(crate) fn shape_on_idle_nodes(
-        self,
+        &self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
     ) -> Result<Option<Vec<NodeShape>>, String> {
-        if let Some(why) = self.tables.queue_index.policy().tmp_disks.refusal_reason(request.tmp_bytes) {
+        if let Some(why) = self.queue_index.policy().tmp_disks.refusal_reason(request.tmp_bytes) {
             return Err(why);
         }
         let asked = request.policy();
-        let policy = &self.tables.queue_index.policy().queues[queue];
+        let policy = &self.queue_index.policy().queues[queue];
         let demand = &*demand.without_nearness();
         let mut fewest = demand.clone();
         fewest.request.prefers_most_nodes = false;
@@ -306,24 +304,24 @@ impl Admission<'_> {
 
     /// False if a script would hold more than `allowed` on any idle nodes that suit it.
     pub(crate) fn has_shape_within(
-        self,
+        &self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
         allowed: HeldAmounts,
     ) -> bool {
-        let limits = ShapeLimits::new(self.tables, allowed);
-        if !limits.depend_on_nodes(demand) || !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
+        let limits = ShapeLimits::new(self, allowed);
+        if !limits.depend_on_nodes(demand) || !self.on_demand_node_sizes(queue).is_empty() {
             return true;
         }
         // Most jobs are far from their limits, which saves the look at each node.
-        let mut sizes = self.tables.queues().queue_size(queue).distinct_sizes.keys();
+        let mut sizes = self.queue_size(queue).distinct_sizes.keys();
         if sizes.all(|size| limits.whole_node_count(size) >= demand.usable_node_count()) {
             return true;
         }
         let mut demand = demand.clone();
         if request.nearness.is_contiguous {
-            demand.nearness = Some(NearnessRule::contiguous(self.tables));
+            demand.nearness = Some(NearnessRule::contiguous(self));
         }
         for choice in 0..request.policy().constraint.alternative_count() {
             let idle = self.idle_offers(request, &demand, queue, choice, false);
@@ -336,35 +334,35 @@ impl Admission<'_> {
 
     /// False only for a job with `--contiguous` that fits on no consecutive nodes, and that no further node may serve.
     fn may_be_contiguous(
-        self,
+        &self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
         choice: usize,
     ) -> bool {
-        if !request.nearness.is_contiguous || !self.tables.rules().on_demand_node_sizes(queue).is_empty() {
+        if !request.nearness.is_contiguous || !self.on_demand_node_sizes(queue).is_empty() {
             return true;
         }
         let mut contiguous = demand.clone();
-        contiguous.nearness = Some(NearnessRule::contiguous(self.tables));
+        contiguous.nearness = Some(NearnessRule::contiguous(self));
         let idle = self.idle_offers(request, &contiguous, queue, choice, false);
         idle.is_open || choose_shape(&contiguous, &idle.offers, &ShapeLimits::NONE).is_some()
     }
 
     /// Why a job waits, if it lacks nothing but a higher `memory_max` or `nodes_max`, which was lowered after its submission.
-    pub(crate) fn lowered_maximum_reason(self, id: JobId) -> Option<(&'static str, String)> {
-        let queue = self.tables.queue_index.subqueue_of(id)?.queue;
-        let rules = self.tables.queues().shape_rules_of(id);
+    pub(crate) fn lowered_maximum_reason(&self, id: JobId) -> Option<(&'static str, String)> {
+        let queue = self.queue_index.subqueue_of(id)?.queue;
+        let rules = self.shape_rules_of(id);
         let has_maximum =
             rules.memory_max != MemoryRequest::Default || rules.nodes_max > 0 || rules.has_core_cap();
-        if !has_maximum || self.tables.allocations().is_inside_allocation(id) {
+        if !has_maximum || self.is_inside_allocation(id) {
             return None;
         }
-        let Some(demand) = self.tables.placement().shape_demand(id) else {
+        let Some(demand) = self.shape_demand(id) else {
             return self.check_array_memory(id, queue).err().map(|text| ("MaxMemPerLimit", text));
         };
         let demand = demand.without_nearness();
-        let request = &self.tables.durable.jobs.get(&id)?.resource_request;
+        let request = &self.jobs.get(id)?.resource_request;
         let offers = self.idle_offers(request, &demand, queue, 0, true).offers;
         let fits = choose_shape(&demand, &offers, &ShapeLimits::NONE).is_some();
         if fits { None } else { demand.broken_rule(&offers) }
@@ -372,7 +370,7 @@ impl Admission<'_> {
 
     /// The shape that a job is taken to have for its size, before it starts.
     pub(crate) fn expected_shape(
-        self,
+        &self,
         request: &ResourceRequest,
         demand: &ShapeDemand,
         queue: usize,
@@ -402,15 +400,15 @@ impl Admission<'_> {
 
     /// Completes a submitted request by the site's rules. For an array whose tasks need the same of any one node,
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
-    pub fn complete_shape(self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
+    pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
         if request.nearness.switches_max > 0 {
-            let wait_s = self.tables.queue_index.policy().switch_wait_s(request.nearness);
+            let wait_s = self.queue_index.policy().switch_wait_s(request.nearness);
             request.nearness.switch_wait_s = Some(wait_s);
         }
         let is_array = request.own_allocation.is_none();
         let has_one_queue = request.policy().queues.is_empty();
         let shape = Arc::make_mut(request.shape.as_mut()?);
-        shape.counts_threads &= self.tables.queue_index.policy().counts_threads;
+        shape.counts_threads &= self.queue_index.policy().counts_threads;
         shape.has_task_allocations = is_array;
         let is_divisible =
             shape.tasks > 1 || shape.tasks == 0 && (shape.gpu_total() > 1 || shape.prefers_most_nodes);
@@ -432,7 +430,7 @@ impl Admission<'_> {
             return None;
         }
         // A task without a request holds what is left to it. Only an allocation keeps that amount for its charge.
-        let has_memory_price = self.tables.queue_index.policy().queues[queue].charge_weights.per_gib > 0;
+        let has_memory_price = self.queue_index.policy().queues[queue].charge_weights.per_gib > 0;
         if has_memory_price && demand.request.memory == MemoryRequest::Default {
             return None;
         }
@@ -440,7 +438,7 @@ impl Admission<'_> {
         let one = self.expected_shape(request, &demand, queue).pop()?;
         // Nodes with unequal numbers of threads may need unequal cores and memory for it.
         let need = |size: &NodeSize| demand.need(&demand.idle_offer(NodeId::NONE, size), one.tasks, 0);
-        let mut needs = self.tables.queues().queue_size(queue).distinct_sizes.keys().map(need);
+        let mut needs = self.queue_size(queue).distinct_sizes.keys().map(need);
         let (cores, mem_bytes) = needs.next().unwrap_or_else(|| need(&NodeSize::default()));
         if needs.any(|other| other != (cores, mem_bytes)) {
             return None;
@@ -454,12 +452,12 @@ impl Admission<'_> {
 
     /// The rules that give memory to a subtask without a request: those of the job's first queue that has a default.
     #[must_use]
-    pub fn subtask_memory_rules(self, uid: u32, request: &ResourceRequest) -> ShapeRules {
+    pub fn subtask_memory_rules(&self, uid: u32, request: &ResourceRequest) -> ShapeRules {
         let is_plain =
             request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
         if is_plain && let Ok(queues) = self.admitting_queues(uid, &request.scheduling, request.policy()) {
             for queue in queues {
-                let rules = self.tables.queue_index.policy().queues[queue].shape_rules;
+                let rules = self.queue_index.policy().queues[queue].shape_rules;
                 if rules.default_memory(true) != MemoryRequest::Default {
                     return rules;
                 }

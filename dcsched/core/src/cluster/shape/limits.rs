@@ -66,7 +66,7 @@ impl<'a> ShapeLimits<'a> {
         let Some(tables) = self.tables else { return HeldAmounts::NONE };
         let gpu_types = &tables.queue_index.policy().limited_gpu_types;
         let take = ResourceAmount::new(0, 0, asked);
-        HeldAmounts::of_take(&take, tables.nodes().node_size(node), is_whole, gpu_types)
+        HeldAmounts::of_take(&take, tables.node_size(node), is_whole, gpu_types)
     }
 
     pub(super) fn allows(&self, demand: &ShapeDemand, shape: &[NodeShape]) -> bool {
@@ -108,7 +108,7 @@ impl<'a> ShapeLimits<'a> {
     /// Searches the offers for any shape within the limits. The result does not depend on the offers' order or tiers,
     /// so a job that admission finds a shape for gets one on idle nodes. The shape has the order of the offers.
     pub(super) fn search(&self, demand: &ShapeDemand, offers: &[NodeOffer]) -> Option<Vec<NodeShape>> {
-        let nodes = self.tables?.nodes();
+        let tables = self.tables?;
         let mut fewest = demand.clone();
         fewest.request.prefers_most_nodes = false;
         let mut usable = Vec::new();
@@ -121,7 +121,7 @@ impl<'a> ShapeLimits<'a> {
         });
         let mut shape = search_by_kinds(
             &usable,
-            |offer| (nodes.node_size(offer.node), offer.required_tasks),
+            |offer| (tables.node_size(offer.node), offer.required_tasks),
             |chosen| self.lay_out(&fewest, chosen),
             |shape| self.allows(demand, shape),
         )?;
@@ -132,7 +132,7 @@ impl<'a> ShapeLimits<'a> {
 
     /// Lays out a job on some of these offers. While it exceeds a limit, devices move off the nodes where they count.
     fn lay_out(&self, demand: &ShapeDemand, offers: Vec<&NodeOffer>) -> Option<Vec<NodeShape>> {
-        let nodes = self.tables?.nodes();
+        let tables = self.tables?;
         let mut offers: Vec<NodeOffer> = offers.into_iter().cloned().collect();
         let even = choose_preferred(demand, &offers, &Self::NONE).ok()?;
         let mut shape = even.clone();
@@ -142,7 +142,7 @@ impl<'a> ShapeLimits<'a> {
                 shape.iter().find_map(|part| Some((part.node, self.fewer_devices(demand, part, resource)?)));
             let Some((node, most)) = lighter else { break };
             for offer in &mut offers {
-                if nodes.node_size(offer.node) == nodes.node_size(node) {
+                if tables.node_size(offer.node) == tables.node_size(node) {
                     offer.device_fits = offer.device_fits.min(most);
                 }
             }

@@ -2,7 +2,7 @@
 
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::nearness::NodeRoom;
-use crate::cluster::{NodeId, Placement};
+use crate::cluster::{NodeId, Tables};
 use std::collections::BTreeMap;
 
 /// A shape, and offers among which are those of its nodes.
@@ -17,10 +17,10 @@ impl OfferedShape {
     }
 }
 
-impl Placement<'_> {
+impl Tables {
     /// A shape on as many nodes as `first`, which are nearer each other. `offer_of` makes the offer of a free node.
     pub(super) fn nearer_shape(
-        self,
+        &self,
         demand: &ShapeDemand,
         first: &OfferedShape,
         limits: &ShapeLimits<'_>,
@@ -44,7 +44,7 @@ impl Placement<'_> {
         let shape_on = |nodes: &[NodeId]| {
             let mut offers: Vec<_> = nodes.iter().filter_map(|node| marked_offer(*node)).collect();
             offers.sort_by_cached_key(|offer| {
-                let pool = &self.tables.nodes.require_live(offer.node)?.cores;
+                let pool = &self.nodes[offer.node].cores;
                 let devices = if exact.request.has_gres() { pool.device_pool.free.len() } else { 0 };
                 Some((offer.tier, devices, pool.free_count()))
             });

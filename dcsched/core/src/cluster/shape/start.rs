@@ -5,7 +5,7 @@ use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_s
 use crate::cluster::nearness::NearnessRule;
 use crate::cluster::priority::amounts::{HeldAmounts, HeldResource};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{JobId, Jobs, NodeId, Placement, Queues};
+use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::cost::mul_div;
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, NodeRequest, ShapeRequest};
@@ -70,18 +70,16 @@ fn ample_nodes_wanted(request: &NodeRequest, asked: &ShapeRequest) -> usize {
     }
 }
 
-impl<'a> Jobs<'a> {
+impl Tables {
     /// The names of nodes that a job is restricted to.
-    pub(crate) fn node_request_of(self, id: JobId) -> Option<&'a NodeRequest> {
-        Some(self.durable.jobs.get(&id)?.resource_request.node_request())
+    pub(crate) fn node_request_of(&self, id: JobId) -> Option<&NodeRequest> {
+        Some(self.jobs.get(id)?.resource_request.node_request())
     }
-}
 
-impl Queues<'_> {
     /// The rules of a job's queue, or of the one in which it is being scheduled.
-    pub(crate) fn shape_rules_of(self, id: JobId) -> ShapeRules {
-        let index = &self.tables.queue_index;
-        let queue = if let Some(eligibility) = self.tables.pass.eligibility()
+    pub(crate) fn shape_rules_of(&self, id: JobId) -> ShapeRules {
+        let index = &self.queue_index;
+        let queue = if let Some(eligibility) = self.pass.eligibility()
             && eligibility.priority_key.id == id
         {
             eligibility.queue
@@ -92,13 +90,11 @@ impl Queues<'_> {
         };
         index.policy().queues[queue].shape_rules
     }
-}
 
-impl Placement<'_> {
     /// All that a script or one task of an array asks for.
-    pub(crate) fn whole_shape_request(self, id: JobId) -> Option<ShapeRequest> {
-        let held = self.tables.durable.allocations.get(&id);
-        let request = &self.tables.durable.jobs.get(&id)?.resource_request;
+    pub(crate) fn whole_shape_request(&self, id: JobId) -> Option<ShapeRequest> {
+        let held = self.durable.allocations.get(&id);
+        let request = &self.jobs.get(id)?.resource_request;
         match request.shape.as_deref() {
             Some(shape) if held.is_some() || shape.has_task_allocations => Some(shape.clone()),
             _ => Some(ShapeRequest::from_equal_nodes(&held?.request, request.scheduling.mem_bytes)),
@@ -107,10 +103,10 @@ impl Placement<'_> {
 
     /// What a waiting script or the next task of an array asks for, in the queue in which it is being scheduled. For a
     /// script that has lost nodes, what it lacks: any nodes, since its neighbours may never be free.
-    pub(crate) fn shape_demand(self, id: JobId) -> Option<ShapeDemand> {
+    pub(crate) fn shape_demand(&self, id: JobId) -> Option<ShapeDemand> {
         let mut request = self.whole_shape_request(id)?;
-        let mut nearness = NearnessRule::of_job(self.tables, id);
-        if let Some(held) = self.tables.durable.allocations.get(&id)
+        let mut nearness = NearnessRule::of_job(self, id);
+        if let Some(held) = self.durable.allocations.get(&id)
             && (!held.cpus_by_node.is_empty() || held.started_at.is_some())
         {
             let nodes = held.missing_node_count() as u32;
@@ -118,21 +114,20 @@ impl Placement<'_> {
             request.nodes_min = nodes;
             request.nodes_max = nodes;
             request.tasks = rest(request.tasks, held.shares.values().map(|share| share.tasks).sum());
-            request.gpus =
-                request.gpus.map_counts(|all| rest(all, self.tables.allocations().gpus_held(id) as u32));
+            request.gpus = request.gpus.map_counts(|all| rest(all, self.gpus_held(id) as u32));
             request.required_nodes.clear();
             nearness = None;
         }
-        let mut demand = ShapeDemand::new(request, self.tables.queues().shape_rules_of(id));
+        let mut demand = ShapeDemand::new(request, self.shape_rules_of(id));
         demand.nearness = nearness;
         Some(demand)
     }
 
     /// Marks the offers of the nodes that a job requires.
-    pub(crate) fn mark_required_offers(self, demand: &ShapeDemand, offers: &mut [NodeOffer]) {
+    pub(crate) fn mark_required_offers(&self, demand: &ShapeDemand, offers: &mut [NodeOffer]) {
         let mut tasks_by_node = BTreeMap::new();
         for required in &demand.request.required_nodes {
-            if let Some(node) = self.tables.nodes().node_by_name(&required.name) {
+            if let Some(node) = self.node_by_name(&required.name) {
                 tasks_by_node.insert(node, required.tasks);
             }
         }
@@ -143,13 +138,13 @@ impl Placement<'_> {
 
     /// What the job being scheduled may take of a node now, if that is of use to it.
     fn free_offer(
-        self,
+        &self,
         id: JobId,
         demand: &ShapeDemand,
         request: &NodeRequest,
         node: NodeId,
     ) -> Option<NodeOffer> {
-        let live = self.tables.nodes.require_live(node)?;
+        let live = &self.nodes[node];
         let pool = &live.cores;
         // The cheap tests first: on a busy cluster most nodes fail them.
         if !demand.may_fit(pool.free_count(), pool.memory_free_bytes(), pool)
@@ -160,7 +155,7 @@ impl Placement<'_> {
         {
             return None;
         }
-        let size = self.tables.nodes().node_size(node)?;
+        let size = self.node_size(node)?;
         let whole = NodeOffer { tier: live.tier, ..demand.offer_without_devices(node, size) };
         let fit_count = |asked: &GresCounts| asked.times_fitting_in(&pool.device_pool.free);
         let mut offer = demand.reduced_offer(whole, (pool.free_count(), pool.memory_free_bytes()), fit_count);
@@ -183,7 +178,7 @@ impl Placement<'_> {
     /// The offers of the nodes with at least `cores_per_node` free cores, in the order of preference. The search ends
     /// after `enough` nodes with room for an equal part of the job.
     fn free_offers(
-        self,
+        &self,
         id: JobId,
         demand: &ShapeDemand,
         request: &NodeRequest,
@@ -192,14 +187,14 @@ impl Placement<'_> {
         scan_budget: &mut u32,
     ) -> Vec<NodeOffer> {
         let asked = &demand.request;
-        let free = self.tables.nodes.free();
+        let free = self.nodes.free();
         let tasks_per_node = asked.tasks.div_ceil(asked.nodes_min);
         let gpus_per_node = demand.gpu_total.div_ceil(asked.nodes_min);
         let mut offers = Vec::new();
         'tiers: for tier in free.tiers() {
             let mut ample = 0;
             for node in free.tightest_first(tier, cores_per_node) {
-                if !request.only.is_empty() && !request.allows_node(self.tables.nodes().node_name(node)) {
+                if !request.only.is_empty() && !request.allows_node(self.node_name(node)) {
                     continue;
                 }
                 *scan_budget = scan_budget.saturating_sub(1);
@@ -218,8 +213,7 @@ impl Placement<'_> {
         }
         if asked.has_gres() {
             offers.sort_by_cached_key(|offer| {
-                let live = self.tables.nodes.require_live(offer.node);
-                (offer.tier, live.map(|live| live.cores.device_pool.free.len()))
+                (offer.tier, self.nodes[offer.node].cores.device_pool.free.len())
             });
         }
         self.mark_required_offers(demand, &mut offers);
@@ -228,7 +222,7 @@ impl Placement<'_> {
 
     /// The shape that the job being scheduled could get now. `scan_budget` counts down the nodes that are examined.
     pub(crate) fn shape_on_free_nodes(
-        self,
+        &self,
         id: JobId,
         demand: &ShapeDemand,
         scan_budget: &mut u32,
@@ -237,32 +231,32 @@ impl Placement<'_> {
         let mut shape = self.shape_within(id, demand, &limits, scan_budget)?;
         if self.exceeded_by_shape(id, demand, &shape) == Some(HeldResource::Nodes) {
             let allowed = HeldAmounts { nodes: self.new_nodes_left(id), ..*limits.allowed() };
-            shape = self.shape_within(id, demand, &ShapeLimits::new(self.tables, allowed), scan_budget)?;
+            shape = self.shape_within(id, demand, &ShapeLimits::new(self, allowed), scan_budget)?;
         }
         if self.exceeded_by_shape(id, demand, &shape).is_none() { Some(shape) } else { None }
     }
 
     fn shape_within(
-        self,
+        &self,
         id: JobId,
         demand: &ShapeDemand,
         limits: &ShapeLimits<'_>,
         scan_budget: &mut u32,
     ) -> Option<Vec<NodeShape>> {
-        let request = self.tables.jobs().node_request_of(id)?;
+        let request = self.node_request_of(id)?;
         let asked = &demand.request;
         let mut cores_per_node = demand.cores_per_node_min();
-        if let Some(eligibility) = self.tables.pass.eligibility() {
+        if let Some(eligibility) = self.pass.eligibility() {
             if !eligibility.can_start_now {
                 return None;
             }
             if asked.is_exclusive {
-                let queue_size = self.tables.queues().queue_size(eligibility.queue);
+                let queue_size = self.queue_size(eligibility.queue);
                 cores_per_node = cores_per_node.max(queue_size.smallest_node_cores);
             }
         }
         // On a busy cluster most jobs fail already by the numbers of free cores.
-        let (free_nodes, free_cores) = self.tables.nodes.free().count_with(cores_per_node);
+        let (free_nodes, free_cores) = self.nodes.free().count_with(cores_per_node);
         if free_nodes < asked.nodes_min as usize || free_cores < demand.cores_min() {
             return None;
         }
@@ -295,13 +289,13 @@ impl Placement<'_> {
         // As in Slurm, the first nodes of the job's list get the odd tasks.
         let chosen: BTreeSet<_> = shape.iter().map(|part| part.node).collect();
         offers.retain(|offer| chosen.contains(&offer.node));
-        offers.sort_by_cached_key(|offer| natural_sort_key(self.tables.nodes().node_name(offer.node)));
+        offers.sort_by_cached_key(|offer| natural_sort_key(self.node_name(offer.node)));
         choose_shape(demand, &offers, limits).or(Some(shape))
     }
 
     /// Picks the cores and devices of a shape.
     pub(crate) fn pick_holdings(
-        self,
+        &self,
         id: JobId,
         demand: &ShapeDemand,
         shape: &[NodeShape],
@@ -310,7 +304,7 @@ impl Placement<'_> {
         let is_memory_limit = request.memory != MemoryRequest::Default;
         let mut holdings = Vec::with_capacity(shape.len());
         for part in shape {
-            let Some(live) = self.tables.nodes.require_live(part.node) else { continue };
+            let live = &self.nodes[part.node];
             let pool = &live.cores;
             let (cores, devices) = if request.is_exclusive {
                 (pool.pick_free_cores(part.cores), pool.device_pool.free.clone())
@@ -340,21 +334,20 @@ impl Placement<'_> {
 
     /// The memory that a job without a request gets on a node: its cores' share of all, or less, so that the other free
     /// cores keep as much each.
-    pub(crate) fn memory_share_of_cores(self, id: JobId, node: NodeId, cores: u32, gpus: u64) -> u64 {
-        let Some(live) = self.tables.nodes.live(node) else { return 0 };
+    pub(crate) fn memory_share_of_cores(&self, id: JobId, node: NodeId, cores: u32, gpus: u64) -> u64 {
+        let Some(live) = self.nodes.live(node) else { return 0 };
         let pool = &live.cores;
         let of_free = mul_div(pool.memory_free_bytes(), cores.into(), pool.free_count().into());
-        let allowed = self.tables.allocations().queue_memory_max(id, node, cores, gpus).unwrap_or(u64::MAX);
+        let allowed = self.queue_memory_max(id, node, cores, gpus).unwrap_or(u64::MAX);
         let allowed = allowed.min(self.amounts_left_for_run().mem_bytes);
         let left = self.resources_left_by_others(id, node).into_iter().map(|left| left.mem_bytes);
         left.fold(pool.memory_share(cores).min(of_free).min(allowed), u64::min)
     }
 
     /// Whether a waiting script would fit on these nodes if they were idle.
-    pub(crate) fn fits_on_idle(self, demand: &ShapeDemand, nodes: impl Iterator<Item = NodeId>) -> bool {
-        let mut offers: Vec<_> = nodes
-            .filter_map(|node| Some(demand.idle_offer(node, self.tables.nodes().node_size(node)?)))
-            .collect();
+    pub(crate) fn fits_on_idle(&self, demand: &ShapeDemand, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let mut offers: Vec<_> =
+            nodes.filter_map(|node| Some(demand.idle_offer(node, self.node_size(node)?))).collect();
         self.mark_required_offers(demand, &mut offers);
         choose_shape(&demand.as_of(Tick::MAX), &offers, &ShapeLimits::NONE).is_some()
     }

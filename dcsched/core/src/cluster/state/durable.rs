@@ -4,8 +4,9 @@
 use super::entries::{AllocationEntry, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState};
 use super::incidents::JobIncidents;
 use super::job_records::JobRecordBases;
+use super::live_job::LiveJob;
+use crate::cluster::Tables;
 use crate::cluster::preemption::preemptor::PreemptorState;
-use crate::cluster::tables::job_map::JobMap;
 use crate::cluster::{JobId, JobKind, NodeId, RenameJobFn};
 use dc_job::job::{self, JobSpec};
 use dc_model::cluster::control::ControlRecord;
@@ -32,7 +33,6 @@ const UNKNOWN_JOB_ERROR: ClusterReplayError = ClusterReplayError { why: "no job 
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct DurableClusterState {
-    pub jobs: JobMap<JobEntry>,
     pub allocations: BTreeMap<JobId, Box<AllocationEntry>>,
     /// The allocations that have or had a node. All others wait, and a long queue has very many of them.
     placed_allocations: BTreeSet<JobId>,
@@ -73,10 +73,10 @@ fn initial_replay_state(spec: JobSpec) -> ReplayedJobState {
     ReplayedJobState::Unfinished(Box::new((spec, durable)))
 }
 
-impl DurableClusterState {
+impl Tables {
     /// Applies one journal record to the cluster's durable state. Decisions within a job are applied here only until
     /// the job is recovered.
-    pub fn apply_record(
+    pub(crate) fn apply_record(
         &mut self,
         record: &ClusterRecord,
         spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
@@ -84,30 +84,31 @@ impl DurableClusterState {
         let refused = |why| Err(ClusterReplayError { why });
         match record {
             ClusterRecord::Submitted { job, uuid, key, uid, resource_request, record } => {
-                if *job <= self.last_job {
+                if *job <= self.durable.last_job {
                     return refused("a job's number appears twice");
                 }
-                if self.job_by_uuid.contains_key(uuid) {
+                if self.durable.job_by_uuid.contains_key(uuid) {
                     return refused("a job's uuid appears twice");
                 }
                 let mut resource_request = resource_request.clone();
-                let needs_spec = !self.defers_decoding || resource_request.may_have_lanes();
+                let needs_spec = !self.durable.defers_decoding || resource_request.may_have_lanes();
                 let spec = if needs_spec { spec(&resource_request, record) } else { None };
                 if let Some(spec) = &spec {
                     resource_request.convert_stored_array(&spec.options);
                 }
-                let replayed = spec.filter(|_| !self.defers_decoding).map(initial_replay_state);
+                let replayed = spec.filter(|_| !self.durable.defers_decoding).map(initial_replay_state);
                 let entry = JobEntry {
                     uuid: *uuid,
                     key: *key,
                     uid: *uid,
                     kind: self.kind_of(&resource_request),
                     resource_request,
-                    record: self.record_bases.store(*uid, record.clone()),
+                    record: self.durable.record_bases.store(*uid, record.clone()),
                     incidents: None,
                     started_at: None,
                     end: None,
                     replayed,
+                    live: LiveJob::undecoded(),
                 };
                 self.insert_job(*job, entry);
                 self.create_script_allocation(*job);
@@ -143,7 +144,7 @@ impl DurableClusterState {
             }
             ClusterRecord::JobBegan { job, at } => self.job_mut(*job)?.started_at = Some(*at),
             ClusterRecord::JobOver { job, at, reason, state } => {
-                self.control.on_job_ended(*job);
+                self.durable.control.on_job_ended(*job);
                 let entry = self.job_mut(*job)?;
                 entry.end = Some(Box::new(JobEndInfo { at: *at, reason: reason.clone(), state: *state }));
                 let task = entry.resource_request.parent_task();
@@ -160,7 +161,7 @@ impl DurableClusterState {
                 let shift =
                     |started_at: &mut Option<Tick>| *started_at = started_at.map(|at| at.saturating_add(*ns));
                 shift(&mut self.job_mut(*job)?.started_at);
-                self.allocations.entry(*job).and_modify(|held| shift(&mut held.started_at));
+                self.durable.allocations.entry(*job).and_modify(|held| shift(&mut held.started_at));
             }
             ClusterRecord::Interrupted { job, subtask, attempt, node } => {
                 self.incidents_mut(*job)?.interruptions.on_interrupted(*subtask, *attempt, *node);
@@ -185,8 +186,8 @@ impl DurableClusterState {
                 self.replay_task_rerun(*job, *subtask);
             }
             ClusterRecord::Restored { last_job, attempts } => {
-                self.last_job = self.last_job.max(*last_job);
-                self.last_job_at_restore = self.last_job;
+                self.durable.last_job = self.durable.last_job.max(*last_job);
+                self.durable.last_job_at_restore = self.durable.last_job;
                 self.jobs
                     .values_mut()
                     .filter(|entry| entry.end.is_none())
@@ -205,7 +206,7 @@ impl DurableClusterState {
             ClusterRecord::MoveNoted { job, note } => {
                 if let MoveNote::Stopped { subtask: Some(subtask), cause: MoveCause::GapEnd, at, .. } = *note
                 {
-                    self.tasks.on_gap_end(*job, subtask, at);
+                    self.durable.tasks.on_gap_end(*job, subtask, at);
                 }
                 if let Some(change) = self.job_mut(*job)?.apply_move_note(*note) {
                     self.apply_change(*job, &change)?;
@@ -226,7 +227,7 @@ impl DurableClusterState {
                 {
                     incidents.preemptions.on_run_ended();
                 }
-                if let Some(held) = self.allocations.get_mut(job) {
+                if let Some(held) = self.durable.allocations.get_mut(job) {
                     **held = AllocationEntry::new(held.key, held.uid, held.request.clone());
                 }
             }
@@ -255,40 +256,42 @@ impl DurableClusterState {
                     false => PreemptorState::HasPreempted,
                 };
             }
-            ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),
+            ClusterRecord::Axis { boot, offset_ns } => self.durable.axis = Some((*boot, *offset_ns)),
             ClusterRecord::AxisGap { from, until, error_ns } => self.on_axis_gap(*from, *until, *error_ns),
             ClusterRecord::NodeBooted { node, boot, at } => {
-                self.node_mut(*node)?;
-                self.axis_check.boots.insert(*node, (*boot, *at));
+                self.durable.node_mut(*node)?;
+                self.durable.axis_check.boots.insert(*node, (*boot, *at));
             }
             ClusterRecord::NodeDown { job, .. } => _ = self.job_mut(*job)?,
             ClusterRecord::Charged { account, uid, consumed, gpu_ms } => {
                 match gpu_ms {
-                    0 => self.history.gpu_ms.remove(&(account.clone(), *uid)),
-                    _ => self.history.gpu_ms.insert((account.clone(), *uid), *gpu_ms),
+                    0 => self.durable.history.gpu_ms.remove(&(account.clone(), *uid)),
+                    _ => self.durable.history.gpu_ms.insert((account.clone(), *uid), *gpu_ms),
                 };
-                self.history.consumed.insert((account.clone(), *uid), *consumed);
+                self.durable.history.consumed.insert((account.clone(), *uid), *consumed);
             }
             ClusterRecord::PeriodBegan { period, first_day } => {
-                self.history.begin_period(*period, *first_day)
+                self.durable.history.begin_period(*period, *first_day)
             }
-            ClusterRecord::Timed { kernel, cells, ns } => self.history.record_timing(*kernel, (*cells, *ns)),
+            ClusterRecord::Timed { kernel, cells, ns } => {
+                self.durable.history.record_timing(*kernel, (*cells, *ns))
+            }
             ClusterRecord::Forgotten { job } => {
-                let entry = self.jobs.remove(job).ok_or(UNKNOWN_JOB_ERROR)?;
-                self.task_numbers.on_job_forgotten(&entry.resource_request);
-                self.tasks.on_job_forgotten(*job);
-                self.control.on_job_forgotten(*job);
+                let entry = self.jobs.remove(*job).ok_or(UNKNOWN_JOB_ERROR)?;
+                self.durable.task_numbers.on_job_forgotten(&entry.resource_request);
+                self.durable.tasks.on_job_forgotten(*job);
+                self.durable.control.on_job_forgotten(*job);
                 drop(entry.record);
-                self.record_bases.drop_unused_bases(entry.uid);
-                self.job_by_uuid.remove(&entry.uuid);
-                self.job_by_key.remove(&(entry.uid, entry.key));
+                self.durable.record_bases.drop_unused_bases(entry.uid);
+                self.durable.job_by_uuid.remove(&entry.uuid);
+                self.durable.job_by_key.remove(&(entry.uid, entry.key));
             }
             ClusterRecord::Allocation { allocation, key, uid, resource_request } => {
-                if *allocation <= self.last_job {
+                if *allocation <= self.durable.last_job {
                     return refused("an allocation's number appears twice");
                 }
-                self.last_job = *allocation;
-                self.allocations.insert(
+                self.durable.last_job = *allocation;
+                self.durable.allocations.insert(
                     *allocation,
                     Box::new(AllocationEntry::new(*key, *uid, resource_request.clone())),
                 );
@@ -303,14 +306,14 @@ impl DurableClusterState {
                     self.allocation_mut(*allocation)?.devices.insert(*node, devices.clone());
                 }
                 self.allocation_mut(*allocation)?.cpus_by_node.insert(*node, cpus.clone());
-                self.placed_allocations.insert(*allocation);
+                self.durable.placed_allocations.insert(*allocation);
             }
             ClusterRecord::TaskHolds { job, subtask, holdings } if holdings.is_empty() => {
-                self.task_holdings.remove(&(*job, *subtask));
+                self.durable.task_holdings.remove(&(*job, *subtask));
             }
             ClusterRecord::TaskHolds { job, subtask, holdings } => {
                 self.job_mut(*job)?;
-                self.task_holdings.insert((*job, *subtask), holdings.clone());
+                self.durable.task_holdings.insert((*job, *subtask), holdings.clone());
             }
             ClusterRecord::AllocationDrops { allocation, node } => {
                 self.allocation_mut(*allocation)?.drop_node(*node)
@@ -323,14 +326,14 @@ impl DurableClusterState {
             }
             ClusterRecord::AllocationEnded { allocation } => {
                 self.allocation_mut(*allocation)?;
-                self.allocations.remove(allocation);
-                self.placed_allocations.remove(allocation);
+                self.durable.allocations.remove(allocation);
+                self.durable.placed_allocations.remove(allocation);
             }
             ClusterRecord::NodeSeen { node, name } => {
-                if *node <= self.last_node || self.node_by_name.contains_key(name) {
+                if *node <= self.durable.last_node || self.durable.node_by_name.contains_key(name) {
                     return refused("a node appears twice");
                 }
-                self.insert_node(
+                self.durable.insert_node(
                     *node,
                     NodeRecord {
                         name: name.clone(),
@@ -342,32 +345,36 @@ impl DurableClusterState {
                     },
                 );
             }
-            ClusterRecord::NodeSized { node, size } => self.node_mut(*node)?.size = Some(size.clone()),
-            ClusterRecord::NodeUp { node } => self.node_mut(*node)?.is_up = true,
+            ClusterRecord::NodeSized { node, size } => {
+                self.durable.node_mut(*node)?.size = Some(size.clone())
+            }
+            ClusterRecord::NodeUp { node } => self.durable.node_mut(*node)?.is_up = true,
             ClusterRecord::NodeLost { node } => {
-                self.node_mut(*node)?.is_up = false;
+                self.durable.node_mut(*node)?.is_up = false;
                 // A node that comes back late can still measure an outage.
-                if self.axis_check.gap.is_none() {
-                    self.axis_check.boots.remove(node);
+                if self.durable.axis_check.gap.is_none() {
+                    self.durable.axis_check.boots.remove(node);
                 }
             }
-            ClusterRecord::NodeHome { node, home } => self.node_mut(*node)?.state_dir_id = Some(*home),
+            ClusterRecord::NodeHome { node, home } => {
+                self.durable.node_mut(*node)?.state_dir_id = Some(*home)
+            }
             ClusterRecord::NodeForgotten { node } => {
-                if self.node_mut(*node)?.is_up {
+                if self.durable.node_mut(*node)?.is_up {
                     return refused("a node is forgotten that may run something");
                 }
-                self.control.on_node_forgotten(*node);
-                let node_record = self.nodes.remove(node);
-                node_record.map(|node_record| self.node_by_name.remove(&node_record.name));
-                self.allocations.values_mut().for_each(|allocation| allocation.drop_node(*node));
+                self.durable.control.on_node_forgotten(*node);
+                let node_record = self.durable.nodes.remove(node);
+                node_record.map(|node_record| self.durable.node_by_name.remove(&node_record.name));
+                self.durable.allocations.values_mut().for_each(|allocation| allocation.drop_node(*node));
             }
-            ClusterRecord::LeaseTold { lease_ns } => self.lease_ns = *lease_ns,
+            ClusterRecord::LeaseTold { lease_ns } => self.durable.lease_ns = *lease_ns,
             ClusterRecord::NodeDrain { node, drain, reason } => {
-                let node_record = self.node_mut(*node)?;
+                let node_record = self.durable.node_mut(*node)?;
                 node_record.drain_reason = drain.then(|| reason.clone());
                 node_record.moves_jobs &= *drain;
                 if !drain {
-                    self.control.on_node_resumed(*node);
+                    self.durable.control.on_node_resumed(*node);
                 }
             }
             ClusterRecord::Control { record } => {
@@ -375,31 +382,35 @@ impl DurableClusterState {
                 | ControlRecord::Reboot { node, .. }
                 | ControlRecord::Power { node, .. } = record
                 {
-                    self.node_mut(*node)?;
+                    self.durable.node_mut(*node)?;
                 }
                 if let ControlRecord::TasksChanged { job, subtasks, change } = record {
                     self.job_mut(*job)?;
                     for subtask in subtasks {
-                        self.tasks.apply(*job, *subtask, *change);
+                        self.durable.tasks.apply(*job, *subtask, *change);
                     }
                 }
                 if let ControlRecord::DelayBegan { job, after, at } = record {
                     self.job_mut(*job)?;
-                    self.tasks.delay_starts.set(*job, *after, *at);
+                    self.durable.tasks.delay_starts.set(*job, *after, *at);
                 }
                 if let ControlRecord::TaskNumbersSkipped { count } = record {
-                    self.task_numbers.skip(*count);
+                    self.durable.task_numbers.skip(*count);
                 }
-                self.control.apply(record);
+                self.durable.control.apply(record);
             }
-            ClusterRecord::MoveOrdered { node } => self.node_mut(*node)?.moves_jobs = true,
+            ClusterRecord::MoveOrdered { node } => self.durable.node_mut(*node)?.moves_jobs = true,
         }
         Ok(())
     }
 
     /// Applies what a job's [`Record::Requeued`] means for the cluster. It is one record, so that no crash leaves half
     /// of a requeue.
-    pub fn on_ended_run_requeued(&mut self, id: JobId, subtask: SubtaskId) -> Result<(), ClusterReplayError> {
+    pub(crate) fn on_ended_run_requeued(
+        &mut self,
+        id: JobId,
+        subtask: SubtaskId,
+    ) -> Result<(), ClusterReplayError> {
         self.incidents_mut(id)?.on_ended_run_requeued(subtask);
         let entry = self.job_mut(id)?;
         if entry.end.take().is_some() {
@@ -414,8 +425,8 @@ impl DurableClusterState {
     }
 
     /// Forgets that a step of the last run of the task with this index was out of memory.
-    pub fn on_task_rerun(&mut self, id: JobId, index: u32) {
-        if let Some(entry) = self.jobs.get_mut(&id)
+    pub(crate) fn on_task_rerun(&mut self, id: JobId, index: u32) {
+        if let Some(entry) = self.jobs.get_mut(id)
             && let Some(incidents) = &mut entry.incidents
         {
             incidents.tasks_out_of_memory.remove(&index);
@@ -424,7 +435,7 @@ impl DurableClusterState {
 
     /// Only an array's state machine knows the index of a task, and it is here only during the replay.
     fn replay_task_rerun(&mut self, id: JobId, subtask: SubtaskId) {
-        let Some(entry) = self.jobs.get(&id) else { return };
+        let Some(entry) = self.jobs.get(id) else { return };
         let Some(ReplayedJobState::Unfinished(job)) = &entry.replayed else { return };
         let (spec, _) = job.as_ref();
         if let Some(array) = &spec.options.array
@@ -435,40 +446,41 @@ impl DurableClusterState {
     }
 
     fn apply_change(&mut self, id: JobId, change: &Change) -> Result<(), ClusterReplayError> {
-        let entry = self.jobs.get_mut(&id).ok_or(UNKNOWN_JOB_ERROR)?;
+        let entry = self.jobs.get_mut(id).ok_or(UNKNOWN_JOB_ERROR)?;
         change.apply(&mut entry.resource_request);
         entry.resource_request.convert_stored_size();
         if let Some(seconds) = change.task_time_s {
-            self.tasks.on_array_time_limit(id, seconds);
+            self.durable.tasks.on_array_time_limit(id, seconds);
         }
-        self.control.resized.extend(change.size.as_ref().map(|_| id));
-        if let Some(renamed) = change.name.as_ref().and_then(|name| self.rename?(&entry.record.bytes(), name))
+        self.durable.control.resized.extend(change.size.as_ref().map(|_| id));
+        if let Some(renamed) =
+            change.name.as_ref().and_then(|name| self.durable.rename?(&entry.record.bytes(), name))
         {
-            entry.record = self.record_bases.store(entry.uid, renamed.into());
+            entry.record = self.durable.record_bases.store(entry.uid, renamed.into());
         }
         let holds = entry.resource_request.own_allocation.clone();
-        if let Some((held, request)) = self.allocations.get_mut(&id).zip(holds) {
+        if let Some((held, request)) = self.durable.allocations.get_mut(&id).zip(holds) {
             held.request = request;
         }
         Ok(())
     }
 
     /// The kind of a job that is about to be inserted, as far as its request shows it.
-    pub fn kind_of(&self, request: &ResourceRequest) -> JobKind {
-        let outer = request.allocation.and_then(|outer| self.jobs.get(&outer));
+    pub(crate) fn kind_of(&self, request: &ResourceRequest) -> JobKind {
+        let outer = request.allocation.and_then(|outer| self.jobs.get(outer));
         JobKind::of_request(request, outer.map(|outer| outer.resource_request.as_ref()))
     }
 
     /// Notes that a job is an array, if its spec says so.
-    pub fn complete_kind(&mut self, id: JobId, spec: &JobSpec) {
+    pub(crate) fn complete_kind(&mut self, id: JobId, spec: &JobSpec) {
         if spec.options.array.is_some()
-            && let Some(entry) = self.jobs.get_mut(&id)
+            && let Some(entry) = self.jobs.get_mut(id)
         {
             entry.kind = JobKind::Array;
         }
     }
 
-    pub fn insert_job(&mut self, id: JobId, mut entry: JobEntry) {
+    pub(crate) fn insert_job(&mut self, id: JobId, mut entry: JobEntry) {
         // Scripts that are submitted in a row mostly have equal requests, which can share memory.
         if let Some(last) = self.jobs.last() {
             let request = &mut entry.resource_request;
@@ -476,21 +488,48 @@ impl DurableClusterState {
             share_if_equal(&mut request.policy, &last.resource_request.policy);
             share_if_equal(&mut request.shape, &last.resource_request.shape);
         }
-        self.last_job = self.last_job.max(id);
-        self.task_numbers.on_job_added(id, &entry.resource_request);
-        self.job_by_uuid.insert(entry.uuid, id);
-        self.job_by_key.insert((entry.uid, entry.key), id);
-        self.jobs.insert(id, Box::new(entry));
+        self.durable.last_job = self.durable.last_job.max(id);
+        self.durable.task_numbers.on_job_added(id, &entry.resource_request);
+        self.durable.job_by_uuid.insert(entry.uuid, id);
+        self.durable.job_by_key.insert((entry.uid, entry.key), id);
+        self.jobs.insert(id, entry);
     }
 
     /// Creates the allocation that a submitted script requests for itself. Returns whether it requests one.
-    pub fn create_script_allocation(&mut self, job: JobId) -> bool {
-        let Some(entry) = self.jobs.get(&job) else { return false };
+    pub(crate) fn create_script_allocation(&mut self, job: JobId) -> bool {
+        let Some(entry) = self.jobs.get(job) else { return false };
         let Some(holds) = &entry.resource_request.own_allocation else { return false };
-        self.allocations.insert(job, Box::new(AllocationEntry::new(entry.key, entry.uid, holds.clone())));
+        self.durable
+            .allocations
+            .insert(job, Box::new(AllocationEntry::new(entry.key, entry.uid, holds.clone())));
         true
     }
 
+    fn job_mut(&mut self, job: JobId) -> Result<&mut JobEntry, ClusterReplayError> {
+        self.jobs.get_mut(job).ok_or(UNKNOWN_JOB_ERROR)
+    }
+
+    fn incidents_mut(&mut self, job: JobId) -> Result<&mut JobIncidents, ClusterReplayError> {
+        Ok(self.job_mut(job)?.incidents.get_or_insert_default())
+    }
+
+    fn allocation_mut(&mut self, allocation: JobId) -> Result<&mut AllocationEntry, ClusterReplayError> {
+        // The journal of a converted array goes on to describe its one allocation, which the scheduler's start ends.
+        if let Some(array) = self.jobs.get(allocation)
+            && array.resource_request.has_task_allocations()
+        {
+            let unused = || Box::new(AllocationEntry::new(array.key, array.uid, Default::default()));
+            self.durable.allocations.entry(allocation).or_insert_with(unused);
+        }
+        self.durable
+            .allocations
+            .get_mut(&allocation)
+            .map(Box::as_mut)
+            .ok_or(ClusterReplayError { why: "no allocation has that number" })
+    }
+}
+
+impl DurableClusterState {
     /// Adds an allocation from a snapshot, after the jobs and the nodes.
     pub fn insert_allocation(&mut self, id: JobId, entry: Box<AllocationEntry>) {
         if !entry.cpus_by_node.is_empty() {
@@ -511,28 +550,6 @@ impl DurableClusterState {
         self.last_node = self.last_node.max(id);
         self.node_by_name.insert(node_record.name.clone(), id);
         self.nodes.insert(id, node_record);
-    }
-
-    fn job_mut(&mut self, job: JobId) -> Result<&mut JobEntry, ClusterReplayError> {
-        self.jobs.get_mut(&job).ok_or(UNKNOWN_JOB_ERROR)
-    }
-
-    fn incidents_mut(&mut self, job: JobId) -> Result<&mut JobIncidents, ClusterReplayError> {
-        Ok(self.job_mut(job)?.incidents.get_or_insert_default())
-    }
-
-    fn allocation_mut(&mut self, allocation: JobId) -> Result<&mut AllocationEntry, ClusterReplayError> {
-        // The journal of a converted array goes on to describe its one allocation, which the scheduler's start ends.
-        if let Some(array) = self.jobs.get(&allocation)
-            && array.resource_request.has_task_allocations()
-        {
-            let unused = || Box::new(AllocationEntry::new(array.key, array.uid, Default::default()));
-            self.allocations.entry(allocation).or_insert_with(unused);
-        }
-        self.allocations
-            .get_mut(&allocation)
-            .map(Box::as_mut)
-            .ok_or(ClusterReplayError { why: "no allocation has that number" })
     }
 
     fn node_mut(&mut self, node: NodeId) -> Result<&mut NodeRecord, ClusterReplayError> {

@@ -3,6 +3,7 @@
 use super::incidents::{JobIncidents, PreemptionHistory};
 use super::interruptions::ScriptInterruptions;
 use super::job_records::StoredJobRecord;
+use super::live_job::LiveJob;
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
@@ -13,7 +14,7 @@ use dc_model::{CpuSet, JobEndState, JobUuid, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The journalled state of a job.
+/// All that the scheduler knows of a job. Apart from `live` it is journalled.
 #[derive(Clone, Debug)]
 pub(crate) struct JobEntry {
     pub uuid: JobUuid,
@@ -29,6 +30,7 @@ pub(crate) struct JobEntry {
     pub end: Option<Box<JobEndInfo>>,
     /// The job's state after replay, until the live job takes it over.
     pub replayed: Option<ReplayedJobState>,
+    pub live: LiveJob,
 }
 
 impl JobEntry {

@@ -136,8 +136,8 @@ impl LiveJob {
     }
 
     /// Creates the live state of a job that is not decoded, and so has no state machine yet.
-    pub fn undecoded() -> Box<Self> {
-        Box::new(Self {
+    pub fn undecoded() -> Self {
+        Self {
             job: None,
             archived: None,
             node_shares: JobNodeShares::default(),
@@ -165,10 +165,10 @@ impl LiveJob {
             status: None,
             ended_at: None,
             mem_bytes_max: 0,
-        })
+        }
     }
 
-    pub fn new(job: Job) -> Box<Self> {
+    pub fn new(job: Job) -> Self {
         let mut live = Self::undecoded();
         live.set_job(job);
         live

@@ -3,7 +3,7 @@
 use crate::cluster::nearness::NameKey;
 use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
 use crate::cluster::tables::JournalCursor;
-use crate::cluster::{JobId, NodeId, NodeRegistration, Nodes, Tables};
+use crate::cluster::{JobId, NodeId, NodeRegistration, Tables};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::control::RebootStage;
@@ -155,55 +155,54 @@ impl LiveNode {
     }
 }
 
-impl Nodes<'_> {
+impl Tables {
     /// Whether new work may start on a node.
-    pub(crate) fn is_node_usable(self, id: NodeId) -> bool {
-        let Some(node) = self.tables.nodes.live(id) else { return false };
-        node.is_ready(&self.tables.journal) && node.next_topology.is_none() && self.is_node_in_service(id)
+    pub(crate) fn is_node_usable(&self, id: NodeId) -> bool {
+        let Some(node) = self.nodes.live(id) else { return false };
+        node.is_ready(&self.journal) && node.next_topology.is_none() && self.is_node_in_service(id)
     }
 
     /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
     /// without them. Before a reboot, which no operator has to end, that holds for all jobs in an allocation.
-    pub(crate) fn is_node_usable_for(self, job: JobId, id: NodeId) -> bool {
+    pub(crate) fn is_node_usable_for(&self, job: JobId, id: NodeId) -> bool {
         if self.is_node_usable(id) {
             return true;
         }
         if !self.is_node_ready(id) || matches!(self.reboot_stage(id), Some(RebootStage::Rebooting(_))) {
             return false;
         }
-        let jobs = self.tables.jobs();
-        if jobs.outer_job(job).is_some() {
+        if self.outer_job(job).is_some() {
             return true;
         }
         if self.reboot_stage(id) != Some(RebootStage::Draining) {
             return false;
         }
-        let Some(node_record) = self.require_record(id) else { return false };
-        node_record.drain_reason.is_none() && matches!(jobs.allocation_of(job), Some(outer) if outer != job)
+        let node_record = &self.durable.nodes[&id];
+        node_record.drain_reason.is_none() && matches!(self.allocation_of(job), Some(outer) if outer != job)
     }
 
     /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.
     #[must_use]
-    pub fn is_node_ready(self, id: NodeId) -> bool {
-        let Some(node) = self.tables.nodes.live(id) else { return false };
-        node.is_ready(&self.tables.journal)
+    pub fn is_node_ready(&self, id: NodeId) -> bool {
+        let Some(node) = self.nodes.live(id) else { return false };
+        node.is_ready(&self.journal)
     }
 
     /// Whether a node is neither lost nor drained, and is not about to go down.
     #[must_use]
-    pub fn is_node_in_service(self, id: NodeId) -> bool {
-        let durable = &self.tables.durable;
+    pub fn is_node_in_service(&self, id: NodeId) -> bool {
+        let durable = &self.durable;
         let Some(node_record) = durable.nodes.get(&id) else { return false };
         node_record.is_up && node_record.drain_reason.is_none() && !durable.control.closes_node(id)
     }
 
     /// The node's state as shown to users.
-    pub(crate) fn node_state(self, id: NodeId) -> NodeState {
-        let Some(node_record) = self.tables.durable.nodes.get(&id) else { return NodeState::Lost };
+    pub(crate) fn node_state(&self, id: NodeId) -> NodeState {
+        let Some(node_record) = self.durable.nodes.get(&id) else { return NodeState::Lost };
         if !node_record.is_up {
             return NodeState::Lost;
         }
-        let Some(live) = self.tables.nodes.live(id) else { return NodeState::Suspect };
+        let Some(live) = self.nodes.live(id) else { return NodeState::Suspect };
         if live.connection.is_none() {
             NodeState::Suspect
         } else if self.is_node_in_service(id) && live.next_topology.is_none() {
@@ -214,9 +213,7 @@ impl Nodes<'_> {
             NodeState::Draining
         }
     }
-}
 
-impl Tables {
     /// Records whether a job has a starter on a node. Returns whether that has changed.
     pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
         // A node may report a starter of a job that has been forgotten.

@@ -72,7 +72,7 @@ fn finish_running_tasks(world: &mut TestCluster) -> Vec<u32> {
     let running: Vec<_> =
         world.launched.iter().map(|((_, subtask), (node, ..))| (subtask.0, *node)).collect();
     for &(task, first) in &running {
-        let nodes = world.cluster.allocations().nodes_of_script(ARRAY, Some(task), first);
+        let nodes = world.cluster.tables().nodes_of_script(ARRAY, Some(task), first);
         assert!(
             nodes.len() == 2 && nodes.iter().all(|it| it.cores == 2 && it.node != NodeId(5)),
             "{nodes:?}"
@@ -85,7 +85,7 @@ fn finish_running_tasks(world: &mut TestCluster) -> Vec<u32> {
 /// Runs two tasks, restarts the scheduler on its old and new records, and runs the others. Returns their indices.
 fn finish_array(snapshot: &[u8], records: &[ClusterRecord]) -> Vec<u32> {
     let mut world = start(snapshot, records);
-    let request = world.cluster.jobs().get(ARRAY).unwrap().resource_request();
+    let request = world.cluster.tables().job(ARRAY).unwrap().resource_request();
     assert_eq!((request.cores_and_nodes(true), &request.policy), ([4, 2], &None));
     (1..=5).for_each(|node| {
         world.step(ClusterEvent::Drain { node: NodeId(node), drain: true, reason: String::new() })
@@ -96,7 +96,7 @@ fn finish_array(snapshot: &[u8], records: &[ClusterRecord]) -> Vec<u32> {
     while !world.launched.is_empty() {
         tasks.extend(finish_running_tasks(&mut world));
     }
-    assert_eq!(world.cluster.jobs().get(ARRAY).unwrap().status(), Some(0));
+    assert_eq!(world.cluster.tables().job(ARRAY).unwrap().status(), Some(0));
     tasks.sort_unstable();
     tasks
 }

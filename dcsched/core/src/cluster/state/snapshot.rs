@@ -1,10 +1,9 @@
 //! The durable state of a cluster as bytes, for snapshots, and as text ordered by job and node number, for tests.
 
-use super::durable::DurableClusterState;
 use super::entries::{AllocationEntry, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState};
 use super::live_job::{JobStateRef, LiveJob};
 use crate::cluster::moves::history::MoveHistory;
-use crate::cluster::{Cluster, ClusterConfig, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterConfig, JobId, NodeId, Tables};
 use dc_job::job::{self, JobSpec};
 use dc_model::cluster::{AllocationRequest, ResourceRequest};
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LengthPrefixed};
@@ -36,17 +35,15 @@ impl Cluster {
         StoredFormat::put(&self.tables.durable.history, w);
         w.u64(self.tables.durable.last_job_at_restore.0);
         StoredFormat::put(&self.tables.durable.nodes, w);
-        w.u32(self.tables.durable.jobs.len() as u32);
+        w.u32(self.tables.jobs.count() as u32);
         let mut put_record = super::job_records::job_record_encoder();
-        // Both maps are ordered by job number, and every live job is in `durable.jobs`.
-        let mut live = self.tables.jobs.iter().peekable();
-        for (id, entry) in self.tables.durable.jobs.iter() {
+        for (id, entry) in self.tables.jobs.iter() {
             let w = state.writer();
             StoredFormat::put(&((id, entry.uuid), (entry.key, entry.uid)), w);
             LengthPrefixed::<StoredFormat>::put(&entry.resource_request, w);
             put_record(&mut state, &entry.record);
             write_job_times(state.writer(), entry);
-            let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| live), entry);
+            let of_job = job_state(entry);
             let w = state.writer();
             StoredFormat::put(&entry.incidents, w);
             w.u8(u8::from(of_job.is_some()));
@@ -99,9 +96,9 @@ impl Cluster {
         bytes: &[u8],
         spec: &mut dyn FnMut(&ResourceRequest, &[u8]) -> Option<JobSpec>,
     ) -> Result<Self, DecodeError> {
-        let mut durable = DurableClusterState::default();
+        let mut tables = Tables { config, ..Tables::default() };
         if bytes.is_empty() {
-            return Ok(Self::from_durable(config, durable));
+            return Ok(Self::from_tables(tables));
         }
         let r = &mut ByteReader::new(bytes);
         let version = r.u16()?;
@@ -110,14 +107,14 @@ impl Cluster {
         }
         let last_job = JobId(r.u64()?);
         let last_node = NodeId(r.u32()?);
-        durable.lease_ns = r.u64()?;
+        tables.durable.lease_ns = r.u64()?;
         if version > SNAPSHOT_VERSION_1 {
             let axis = (r.array()?, r.u64()?);
-            durable.axis = (axis != Default::default()).then_some(axis);
-            durable.history = StoredFormat::get(r)?;
+            tables.durable.axis = (axis != Default::default()).then_some(axis);
+            tables.durable.history = StoredFormat::get(r)?;
         }
         if version > SNAPSHOT_VERSION_2 {
-            durable.last_job_at_restore = JobId(r.u64()?);
+            tables.durable.last_job_at_restore = JobId(r.u64()?);
         }
         for _ in 0..r.count(13)? {
             let id = NodeId(r.u32()?);
@@ -125,7 +122,7 @@ impl Cluster {
             if id > last_node {
                 return Err(DecodeError::Invalid("node"));
             }
-            durable.insert_node(id, node_record);
+            tables.durable.insert_node(id, node_record);
         }
         let mut get_record = super::job_records::job_record_decoder();
         for _ in 0..r.count(54)? {
@@ -134,7 +131,7 @@ impl Cluster {
             let record = if version > SNAPSHOT_VERSION_2 {
                 get_record(r)?
             } else {
-                durable.record_bases.store(uid, r.bytes()?.into())
+                tables.durable.record_bases.store(uid, r.bytes()?.into())
             };
             if resource_request.may_have_lanes()
                 && let Some(spec) = spec(&resource_request, &record.bytes())
@@ -164,8 +161,8 @@ impl Cluster {
             if id > last_job {
                 return Err(DecodeError::Invalid("number of a job"));
             }
-            let kind = durable.kind_of(&resource_request);
-            durable.insert_job(
+            let kind = tables.kind_of(&resource_request);
+            tables.insert_job(
                 id,
                 JobEntry {
                     uuid,
@@ -178,36 +175,38 @@ impl Cluster {
                     started_at,
                     end,
                     replayed,
+                    live: LiveJob::undecoded(),
                 },
             );
         }
         if version > SNAPSHOT_VERSION_1 {
             let allocations: BTreeMap<JobId, Box<AllocationEntry>> = StoredFormat::get(r)?;
             for (id, entry) in allocations {
-                durable.insert_allocation(id, entry);
+                tables.durable.insert_allocation(id, entry);
             }
         }
-        durable.history.gpu_ms = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
-        durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
-        durable.task_holdings = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
-        durable.history.periods = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
-        durable.control = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        tables.durable.history.gpu_ms = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        tables.durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        tables.durable.task_holdings = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        tables.durable.history.periods = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        tables.durable.control = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         let task_numbers_end = r.read_if_remaining(StoredFormat::get)?.unwrap_or(0);
-        durable.task_numbers.set_latest_end(task_numbers_end);
-        durable.tasks = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
-        if durable
+        tables.durable.task_numbers.set_latest_end(task_numbers_end);
+        tables.durable.tasks = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        if tables
+            .durable
             .control
             .reboots
             .keys()
-            .chain(durable.control.power.keys())
-            .any(|it| !durable.nodes.contains_key(it))
+            .chain(tables.durable.control.power.keys())
+            .any(|it| !tables.durable.nodes.contains_key(it))
         {
             return Err(DecodeError::Invalid("node"));
         }
         r.expect_end()?;
-        durable.last_job = last_job;
-        durable.last_node = last_node;
-        Ok(Self::from_durable(config, durable))
+        tables.durable.last_job = last_job;
+        tables.durable.last_node = last_node;
+        Ok(Self::from_tables(tables))
     }
 
     /// The durable state as text, for comparison in tests.
@@ -241,7 +240,7 @@ impl Cluster {
         for (task, holdings) in &self.tables.durable.task_holdings {
             let _ = writeln!(text, "task {task:?} {holdings:?}");
         }
-        for (id, entry) in self.tables.durable.jobs.iter() {
+        for (id, entry) in self.tables.jobs.iter() {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
             let _ = writeln!(text, "began {:?} over {:?}", entry.started_at, entry.end);
             let no_moves = format!(", moves: {:?}", MoveHistory::NONE);
@@ -249,7 +248,7 @@ impl Cluster {
             if let Some(incidents) = &entry.incidents {
                 text += &format!("{incidents:?}\n").replace(&no_moves, "").replace(&no_steps, "");
             }
-            match job_state(self.tables.jobs.live(id), entry) {
+            match job_state(entry) {
                 Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
                 Some(JobStateRef::Archived(past)) => {
                     text += &past.decode().map(|it| it.projection()).unwrap_or_default()
@@ -336,11 +335,10 @@ fn read_job_times(r: &mut ByteReader<'_>) -> Result<(Option<Tick>, Option<Box<Jo
     Ok((started_at, over))
 }
 
-fn job_state<'a>(live: Option<&'a LiveJob>, entry: &'a JobEntry) -> Option<JobStateRef<'a>> {
-    match (live, &entry.replayed) {
-        (Some(live), _) => live.state(),
-        (None, Some(ReplayedJobState::Unfinished(open))) => Some(JobStateRef::Unfinished(&open.1)),
-        (None, Some(ReplayedJobState::Archived(past))) => Some(JobStateRef::Archived(past)),
-        (None, None) => None,
+fn job_state(entry: &JobEntry) -> Option<JobStateRef<'_>> {
+    match &entry.replayed {
+        None => entry.live.state(),
+        Some(ReplayedJobState::Unfinished(open)) => Some(JobStateRef::Unfinished(&open.1)),
+        Some(ReplayedJobState::Archived(past)) => Some(JobStateRef::Archived(past)),
     }
 }

@@ -1,6 +1,6 @@
 //! The job numbers of arrays' tasks. An array gets a range of them at its submission, and frees it when it is forgotten.
 
-use crate::cluster::{JobId, JobView, Jobs, RunId};
+use crate::cluster::{JobId, JobView, RunId, Tables};
 use dc_model::SubtaskId;
 use dc_model::cluster::{After, ResourceRequest, When};
 use dc_model::job::Array;
@@ -110,10 +110,10 @@ impl JobView<'_> {
     }
 }
 
-impl Jobs<'_> {
+impl Tables {
     /// The task of a known array that has this job number. The array's own number is not looked up.
     #[must_use]
-    pub fn task_of_number(self, number: u64) -> Option<RunId> {
+    pub fn task_of_number(&self, number: u64) -> Option<RunId> {
         if !TASK_NUMBERS.contains(&number) {
             return None;
         }
@@ -123,7 +123,7 @@ impl Jobs<'_> {
     }
 
     /// Makes the dependencies that name a task by its job number name its array and index.
-    pub fn resolve_task_numbers(self, dependencies: &mut [After]) {
+    pub fn resolve_task_numbers(&self, dependencies: &mut [After]) {
         for after in dependencies {
             if after.task.is_none()
                 && let Some(RunId { job, task }) = self.task_of_number(after.job.0)

@@ -1,10 +1,9 @@
 //! Keeps the journal's time axis continuous over a reboot or a fail-over. The new host's time of day only estimates how
 //! long no scheduler ran; the uptime of a node that stayed up measures it. docs/design/time-states.md has the table.
 
-use super::durable::DurableClusterState;
 use crate::cluster::priority::queue_index;
 use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, Jobs, NodeId, NodeRegistration, Nodes, Tables};
+use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration, Tables};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::stored::StoredFormat;
 use dc_model::{Tick, layouts};
@@ -27,25 +26,25 @@ pub(crate) struct TimeAxisCheck {
 
 layouts! { StoredFormat; struct TimeAxisCheck { boots, gap } }
 
-impl DurableClusterState {
+impl Tables {
     pub(crate) fn on_axis_gap(&mut self, from: Tick, until: Tick, error_ns: Option<i64>) {
         let Some(error_ns) = error_ns else {
-            self.axis_check.gap = Some((from, until));
+            self.durable.axis_check.gap = Some((from, until));
             return;
         };
-        self.axis_check.gap = None;
+        self.durable.axis_check.gap = None;
         if error_ns == 0 {
             return;
         }
         let correct = |at: &mut Tick| *at = correct_for_axis_gap(*at, until, error_ns);
         // The next outage may come before any node has reported its boot time again.
-        for (_, booted) in self.axis_check.boots.values_mut() {
+        for (_, booted) in self.durable.axis_check.boots.values_mut() {
             *booted = booted.saturating_add_signed(error_ns);
         }
         // A job that was credited with the outage has had the error removed with it.
-        for (id, held) in &mut self.allocations {
+        for (id, held) in &mut self.durable.allocations {
             let was_credited =
-                matches!(self.jobs.get(id), Some(entry) if entry.incidents().paused_until >= until);
+                matches!(self.jobs.get(*id), Some(entry) if entry.incidents().paused_until >= until);
             if !was_credited && let Some(started_at) = &mut held.started_at {
                 correct(started_at);
             }
@@ -69,39 +68,37 @@ impl DurableClusterState {
                 correct(&mut incidents.preemptions.at);
             }
         }
-        for since in self.control.suspended.values_mut().flatten().chain(self.tasks.times_mut()) {
+        for since in
+            self.durable.control.suspended.values_mut().flatten().chain(self.durable.tasks.times_mut())
+        {
             correct(since);
         }
-        for consumed in self.history.consumed.values_mut() {
+        for consumed in self.durable.history.consumed.values_mut() {
             correct(&mut consumed.at);
         }
     }
-}
 
-impl Jobs<'_> {
     /// Whether the length of the scheduler's last outage is still an estimate. Time limits, start times and ages do not
     /// count meanwhile.
     #[must_use]
-    pub fn is_outage_length_estimated(self) -> bool {
+    pub fn is_outage_length_estimated(&self) -> bool {
         self.durable.axis_check.gap.is_some()
     }
 
     /// The latest time that has certainly passed, even if the last outage's length is an estimate.
-    pub(crate) fn confirmed_time(self, now: Tick) -> Tick {
+    pub(crate) fn confirmed_time(&self, now: Tick) -> Tick {
         match self.durable.axis_check.gap {
             Some((from, _)) => from,
             None => now,
         }
     }
-}
 
-impl Nodes<'_> {
     /// Whether [`ClusterEvent::Booted`](crate::cluster::ClusterEvent::Booted) is needed for a node although its clock
     /// has not drifted.
     #[must_use]
-    pub fn needs_boot_time(self, node: NodeId) -> bool {
-        let noted = self.tables.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
-        noted != self.tables.nodes.live(node).map(|live| live.incarnation.boot_id)
+    pub fn needs_boot_time(&self, node: NodeId) -> bool {
+        let noted = self.durable.axis_check.boots.get(&node).map(|(boot, _)| *boot);
+        noted != self.nodes.live(node).map(|live| live.incarnation.boot_id)
     }
 }
 
@@ -113,7 +110,7 @@ pub(crate) fn on_scheduler_resumed(
     out: &mut Vec<ClusterAction>,
 ) {
     if is_guessed && !tables.durable.axis_check.boots.is_empty() {
-        let from = tables.jobs().confirmed_time(last).min(now);
+        let from = tables.confirmed_time(last).min(now);
         tables.commit_record(ClusterRecord::AxisGap { from, until: now, error_ns: None }, out);
     }
 }
@@ -130,7 +127,7 @@ pub(crate) fn on_node_booted(tables: &mut Tables, node: NodeId, at: Tick, out: &
         }
         None => false,
     };
-    if !is_noted && tables.journal.has_disk_space() && !tables.jobs().is_outage_length_estimated() {
+    if !is_noted && tables.journal.has_disk_space() && !tables.is_outage_length_estimated() {
         tables.commit_record(ClusterRecord::NodeBooted { node, boot, at }, out);
     }
 }
@@ -160,7 +157,7 @@ pub(crate) fn measure_outage(
 /// start.
 pub(crate) fn accepts_outage_estimate(tables: &Tables, has_power_providers: bool) -> bool {
     let boots = &tables.durable.axis_check.boots;
-    tables.jobs().is_outage_length_estimated()
+    tables.is_outage_length_estimated()
         && !tables.nodes.unreported().iter().any(|node| boots.contains_key(node))
         && (!tables.nodes.on_demand().sizes().is_empty()
             || has_power_providers
@@ -171,7 +168,7 @@ fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64
     let correct = |at| correct_for_axis_gap(at, until, error_ns);
     tables.jobs.correct_end_times(correct);
     let mut timed_jobs = Vec::new();
-    for (id, entry) in tables.durable.jobs.iter() {
+    for (id, entry) in tables.jobs.iter() {
         if entry.end.is_none() && (entry.started_at.is_some() || !entry.resource_request.waits.is_empty()) {
             timed_jobs.push(id);
         }
@@ -179,7 +176,7 @@ fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64
     let mut requests = Vec::new();
     for id in timed_jobs {
         tables.set_time_limit_deadline(now, id);
-        if tables.jobs().is_held_back(id) {
+        if tables.is_held_back(id) {
             requests.push(Request::HoldBackIfWaiting(id));
         }
     }

@@ -1,19 +1,20 @@
-//! The live half of all jobs, and the sets that index them. The durable half is in the journalled state.
+//! The entries of all jobs, and the sets that index them.
 
 use super::ended_jobs::EndedJobs;
 use super::job_map::JobMap;
-use super::lookups::{FailedLookups, Missing};
-use crate::cluster::moves::history::{MoveHistory, MovedJobs};
+use crate::cluster::moves::history::MovedJobs;
 use crate::cluster::preemption::unsaved_work::CheckpointProgressMap;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{ClusterAction, DecodeSpecFn, JobId, NodeId, ShortenRecordFn};
+use crate::cluster::{DecodeSpecFn, JobId, NodeId, ShortenRecordFn};
 use dc_model::cluster::RankProgress;
 use dc_model::{Record, SubtaskId, Tick};
 use std::collections::BTreeSet;
+use std::ops::{Index, IndexMut};
 
 #[derive(Default, Debug)]
 pub(crate) struct JobTable {
-    live: JobMap<LiveJob>,
+    entries: JobMap<JobEntry>,
     /// Jobs and allocations that could use more cores.
     pending: BTreeSet<JobId>,
     /// Jobs that the queue index has to read again.
@@ -31,79 +32,99 @@ pub(crate) struct JobTable {
     moved: MovedJobs,
     decode_spec: Option<DecodeSpecFn>,
     shorten_record: Option<ShortenRecordFn>,
-    failed_lookups: FailedLookups,
+}
+
+/// Finds a job that must exist. A number that a command, a node or another job has named needs [`JobTable::get`].
+impl Index<JobId> for JobTable {
+    type Output = JobEntry;
+
+    #[inline]
+    #[track_caller]
+    fn index(&self, id: JobId) -> &JobEntry {
+        match self.get(id) {
+            Some(entry) => entry,
+            None => panic!("job {id} is missing"),
+        }
+    }
+}
+
+impl IndexMut<JobId> for JobTable {
+    #[inline]
+    #[track_caller]
+    fn index_mut(&mut self, id: JobId) -> &mut JobEntry {
+        match self.get_mut(id) {
+            Some(entry) => entry,
+            None => panic!("job {id} is missing"),
+        }
+    }
 }
 
 // The jobs' own entries.
 impl JobTable {
     #[inline]
     pub fn contains(&self, id: JobId) -> bool {
-        self.live.contains_key(&id)
+        self.entries.contains_key(&id)
+    }
+
+    #[inline]
+    pub fn get(&self, id: JobId) -> Option<&JobEntry> {
+        self.entries.get(&id)
+    }
+
+    #[inline]
+    pub fn get_mut(&mut self, id: JobId) -> Option<&mut JobEntry> {
+        self.entries.get_mut(&id)
     }
 
     #[inline]
     pub fn live(&self, id: JobId) -> Option<&LiveJob> {
-        self.live.get(&id)
+        Some(&self.get(id)?.live)
     }
 
     #[inline]
     pub fn live_mut(&mut self, id: JobId) -> Option<&mut LiveJob> {
-        self.live.get_mut(&id)
+        Some(&mut self.get_mut(id)?.live)
     }
 
-    #[track_caller]
-    pub fn require_live(&self, id: JobId) -> Option<&LiveJob> {
-        self.failed_lookups.check(self.live(id), Missing::Job(id))
-    }
-
-    #[track_caller]
-    pub fn require_live_mut(&mut self, id: JobId) -> Option<&mut LiveJob> {
-        self.failed_lookups.check(self.live.get_mut(&id), Missing::Job(id))
-    }
-
-    /// Notes a failed lookup if nothing was found for a job that must exist.
-    #[track_caller]
-    pub(super) fn check_found<T>(&self, found: Option<T>, id: JobId) -> Option<T> {
-        self.failed_lookups.check(found, Missing::Job(id))
-    }
-
-    #[inline]
-    pub(super) fn report_failed_lookups(&mut self, out: &mut Vec<ClusterAction>) {
-        self.failed_lookups.report(out);
-    }
-
-    #[inline]
     pub fn ids(&self) -> impl Iterator<Item = JobId> {
-        self.live.ids()
+        self.entries.ids()
     }
 
-    pub fn ids_from(&self, first: JobId) -> impl Iterator<Item = JobId> {
-        self.live.iter_from(first).map(|(id, _)| id)
+    pub fn iter(&self) -> impl Iterator<Item = (JobId, &JobEntry)> {
+        self.entries.iter()
     }
 
-    #[inline]
-    pub fn iter(&self) -> impl Iterator<Item = (JobId, &LiveJob)> {
-        self.live.iter()
+    pub fn iter_from(&self, first: JobId) -> impl Iterator<Item = (JobId, &JobEntry)> {
+        self.entries.iter_from(first)
     }
 
-    #[inline]
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut JobEntry> {
+        self.entries.values_mut()
+    }
+
+    pub fn last(&self) -> Option<&JobEntry> {
+        self.entries.last()
+    }
+
+    pub fn count(&self) -> usize {
+        self.entries.len()
+    }
+
     pub fn unfinished_count(&self) -> usize {
-        self.live.len() - self.ended.count()
+        self.count() - self.ended.count()
     }
 
-    #[inline]
-    pub fn insert(&mut self, id: JobId, live: Box<LiveJob>) {
-        self.live.insert(id, live);
+    pub fn insert(&mut self, id: JobId, entry: JobEntry) {
+        self.entries.insert(id, Box::new(entry));
     }
 
-    #[inline]
-    pub fn remove(&mut self, id: JobId) {
-        self.live.remove(&id);
+    pub fn remove(&mut self, id: JobId) -> Option<Box<JobEntry>> {
+        self.entries.remove(&id)
     }
 
     /// Lets all jobs try a node again that has refused them or failed to start them.
     pub fn clear_faults_of_node(&mut self, node: NodeId) {
-        for live in self.live.values_mut() {
+        for JobEntry { live, .. } in self.values_mut() {
             if let Some(faults) = &mut live.faults {
                 faults.refused_by.remove(&node);
                 faults.suspect_nodes.remove(&node);
@@ -230,8 +251,10 @@ impl JobTable {
     }
 
     #[inline]
-    pub fn index_moves(&mut self, id: JobId, history: &MoveHistory) {
-        self.moved.index(id, history);
+    pub fn index_moves(&mut self, id: JobId) {
+        if let Some(entry) = self.entries.get(&id) {
+            self.moved.index(id, &entry.incidents().moves);
+        }
     }
 
     #[inline]
@@ -269,8 +292,7 @@ impl JobTable {
         progress: &[RankProgress],
         polls_for_checkpoints: bool,
     ) -> bool {
-        let Some(live) = self.live.get(&id) else { return false };
-        let Some(job) = &live.job else { return false };
+        let Some(job) = self.entries.get(&id).and_then(|entry| entry.live.job.as_ref()) else { return false };
         let mut has_news = false;
         for rank in progress {
             if job.accepts_reports_of(rank.subtask, rank.attempt) {
@@ -347,7 +369,7 @@ impl JobTable {
 
     pub fn correct_end_times(&mut self, correct: impl Fn(Tick) -> Tick) {
         self.ended.correct_times(&correct);
-        for live in self.live.values_mut() {
+        for JobEntry { live, .. } in self.values_mut() {
             live.ended_at = live.ended_at.map(&correct);
         }
     }

@@ -1,16 +1,16 @@
 //! The live half of all nodes: their connections, cores and leases. The durable half is in the journalled state.
 
-use super::lookups::{FailedLookups, Missing};
 use crate::cluster::nodes::acks::{HeldReports, StarterKey};
 use crate::cluster::nodes::lease::NodeLeases;
 use crate::cluster::nodes::on_demand::OnDemandNodes;
 use crate::cluster::scheduling::free_nodes::{FreeNode, FreeNodes};
 use crate::cluster::scheduling::host_order::HostOrder;
 use crate::cluster::state::live_node::LiveNode;
-use crate::cluster::{ClusterAction, ClusterConfig, JobId, NodeId};
+use crate::cluster::{ClusterConfig, JobId, NodeId};
 use crate::provider::ProviderRules;
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Index, IndexMut};
 
 #[derive(Default, Debug)]
 pub(crate) struct NodeRegistry {
@@ -22,7 +22,31 @@ pub(crate) struct NodeRegistry {
     held_reports: HeldReports,
     host_order: HostOrder,
     on_demand: OnDemandNodes,
-    failed_lookups: FailedLookups,
+}
+
+/// Finds a node that has registered with this process, or whose report it awaits.
+impl Index<NodeId> for NodeRegistry {
+    type Output = LiveNode;
+
+    #[inline]
+    #[track_caller]
+    fn index(&self, id: NodeId) -> &LiveNode {
+        match self.live(id) {
+            Some(node) => node,
+            None => panic!("node {id} is missing"),
+        }
+    }
+}
+
+impl IndexMut<NodeId> for NodeRegistry {
+    #[inline]
+    #[track_caller]
+    fn index_mut(&mut self, id: NodeId) -> &mut LiveNode {
+        match self.live_mut(id) {
+            Some(node) => node,
+            None => panic!("node {id} is missing"),
+        }
+    }
 }
 
 // The nodes' own entries.
@@ -35,27 +59,6 @@ impl NodeRegistry {
     #[inline]
     pub fn live_mut(&mut self, id: NodeId) -> Option<&mut LiveNode> {
         self.live.get_mut(&id)
-    }
-
-    #[track_caller]
-    pub fn require_live(&self, id: NodeId) -> Option<&LiveNode> {
-        self.failed_lookups.check(self.live.get(&id), Missing::Node(id))
-    }
-
-    #[track_caller]
-    pub fn require_live_mut(&mut self, id: NodeId) -> Option<&mut LiveNode> {
-        self.failed_lookups.check(self.live.get_mut(&id), Missing::Node(id))
-    }
-
-    /// Notes a failed lookup if nothing was found for a node that must exist.
-    #[track_caller]
-    pub(super) fn check_found<T>(&self, found: Option<T>, id: NodeId) -> Option<T> {
-        self.failed_lookups.check(found, Missing::Node(id))
-    }
-
-    #[inline]
-    pub(super) fn report_failed_lookups(&mut self, out: &mut Vec<ClusterAction>) {
-        self.failed_lookups.report(out);
     }
 
     #[inline]

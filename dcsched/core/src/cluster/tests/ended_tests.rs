@@ -27,7 +27,7 @@ fn jobs_cancelled_together_do_not_start_on_freed_cores() {
     // The cores go to the job that was not cancelled.
     world.end_attempt(jobs[0], 0, Outcome::Signalled(15));
     assert_eq!(world.nodes_of(other), [NodeId(1)]);
-    assert!(jobs.iter().all(|job| world.cluster.jobs().get(*job).unwrap().status().is_some()));
+    assert!(jobs.iter().all(|job| world.cluster.tables().job(*job).unwrap().status().is_some()));
 }
 
 #[test]
@@ -38,11 +38,11 @@ fn time_limit_keeps_counting_during_scheduler_outage() {
         ResourceRequest { time_limit_ns: Some(60 * MINUTE), detached: true, ..ResourceRequest::default() };
     let job = world.submit_with(1, &[1], limited);
     world.now += 40 * MINUTE;
-    let started_at = world.cluster.jobs().get(job).unwrap().first_launch();
+    let started_at = world.cluster.tables().job(job).unwrap().first_launch();
     let (node, attempt, cpus, rank) = world.launched[&(job, SubtaskId(0))].clone();
     // Ten minutes without a scheduler, in which the attempt runs on.
     let mut world = TestCluster::from_journal(world.records, world.now + 10 * MINUTE);
-    assert_eq!(world.cluster.jobs().get(job).unwrap().first_launch(), started_at);
+    assert_eq!(world.cluster.tables().job(job).unwrap().first_launch(), started_at);
     world.register("a", 1, 1);
     let (subtask, devices) = (SubtaskId(0), Vec::new());
     let held = dc_model::cluster::node::HeldAttempt {
@@ -66,7 +66,7 @@ fn time_limit_keeps_counting_during_scheduler_outage() {
 
 fn send_notice(world: &mut TestCluster, job: JobId, text: &str) {
     let report = Box::new(FromStarter::Notice { text: text.to_owned() });
-    let job = world.cluster.jobs().get(job).unwrap().uuid();
+    let job = world.cluster.tables().job(job).unwrap().uuid();
     world.step(ClusterEvent::StarterReport { node: NodeId(1), job, starter: 1, seq: 1, report });
 }
 
@@ -79,7 +79,7 @@ fn launch_failure_reason_is_stored_with_job_end() {
     world.end_attempt(job, 0, Outcome::NotLaunched { stage: LaunchStage::Files, errno: 2 });
     send_notice(&mut world, other, "a checkpoint was removed");
     world.end_attempt(other, 0, Outcome::Exited(7));
-    let reason = |world: &TestCluster, job| world.cluster.jobs().get(job).unwrap().end_reason().to_owned();
+    let reason = |world: &TestCluster, job| world.cluster.tables().job(job).unwrap().end_reason().to_owned();
     assert_eq!(reason(&world, job), "a: cannot open /nowhere/1: No such file");
     assert_eq!(reason(&world, other), "", "its status says it");
     let world = TestCluster::from_journal(world.records, world.now);
@@ -103,7 +103,10 @@ fn node_refusal_is_shown_as_pending_and_end_reason() {
     assert!(!world.cluster.status().explain_job(job).contains("user 1000"));
     world.step(ClusterEvent::Stop { job, reason: StopReason::Error });
     world.sync();
-    assert_eq!(world.cluster.jobs().get(job).unwrap().end_reason(), "a cannot run it: there is no user 1000");
+    assert_eq!(
+        world.cluster.tables().job(job).unwrap().end_reason(),
+        "a cannot run it: there is no user 1000"
+    );
 }
 
 #[test]
@@ -117,9 +120,9 @@ fn archive_of_ended_jobs_is_shortened_and_bounded() {
     for job in &jobs {
         (0..2).for_each(|subtask| world.end_attempt(*job, subtask, Outcome::Exited(0)));
     }
-    let known: Vec<JobId> = world.cluster.jobs().all().collect();
+    let known: Vec<JobId> = world.cluster.tables().job_ids().collect();
     assert!(known.len() > 2 && known.len() < 6 && known.last() == jobs.last(), "{known:?}");
-    assert!(known.iter().all(|job| world.cluster.jobs().get(*job).unwrap().record().len() == 1));
+    assert!(known.iter().all(|job| world.cluster.tables().job(*job).unwrap().record().len() == 1));
     assert!(world.records.contains(&ClusterRecord::Forgotten { job: jobs[0] }));
 }
 
@@ -137,8 +140,8 @@ fn a_failure_with_a_finished_subtask_outlasts_later_ended_jobs() {
         let job = world.submit(key, &[1]);
         world.end_attempt(job, 0, Outcome::Exited(key % 2));
     }
-    assert_eq!(world.cluster.jobs().all().count(), 3);
-    assert!(world.cluster.jobs().get(failed).is_some());
+    assert_eq!(world.cluster.tables().job_ids().count(), 3);
+    assert!(world.cluster.tables().job(failed).is_some());
 }
 
 #[test]
@@ -184,8 +187,8 @@ fn job_can_be_resubmitted_with_state_only_after_it_ends() {
     world.end_attempt(job, 0, Outcome::Exited(1));
     assert_eq!(again(&mut world, 1001), Some(75), "it is another user's");
     assert_eq!(again(&mut world, 1000), None);
-    assert!(world.cluster.jobs().get(job).is_none());
+    assert!(world.cluster.tables().job(job).is_none());
     let known =
-        TestCluster::from_journal(world.records, world.now).cluster.jobs().job_by_uuid(JobUuid([1; 16]));
+        TestCluster::from_journal(world.records, world.now).cluster.tables().job_by_uuid(JobUuid([1; 16]));
     assert_eq!(known, Some(job.next()));
 }

@@ -60,7 +60,7 @@ impl TestCluster {
 
     /// Submits as dcbatch does; several tasks make an array.
     fn submit_batch(&mut self, uid: u32, tasks: u32, request: ResourceRequest) -> JobId {
-        let (key, record) = ([self.cluster.jobs().last_job_id().0 as u8 + 1; 16], vec![1; tasks as usize]);
+        let (key, record) = ([self.cluster.tables().last_job_id().0 as u8 + 1; 16], vec![1; tasks as usize]);
         let decoded = DecodedSubmission::from_spec(spec(&record).with_options(|options| {
             (options.ranks, options.failure.restart_on) = (1, RestartCauseSet::NONE);
             options.array = Array::from_indices((0..tasks).collect::<Vec<_>>()).ok().filter(|_| tasks > 1);
@@ -75,11 +75,11 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.sync();
-        self.cluster.jobs().last_job_id()
+        self.cluster.tables().last_job_id()
     }
 
     fn uuid(&self, job: JobId) -> JobUuid {
-        self.cluster.jobs().get(job).unwrap().uuid()
+        self.cluster.tables().job(job).unwrap().uuid()
     }
 
     fn send_report(&mut self, job: JobId, report: FromStarter) {
@@ -124,7 +124,7 @@ impl TestCluster {
     }
 
     fn end_state(&self, job: JobId) -> Option<JobEndState> {
-        self.cluster.jobs().get(job).and_then(|view| Some(view.end_state(view.status()?)))
+        self.cluster.tables().job(job).and_then(|view| Some(view.end_state(view.status()?)))
     }
 
     fn has_stopped(&self) -> bool {
@@ -132,7 +132,7 @@ impl TestCluster {
     }
 
     fn held_nodes(&self, job: JobId) -> Vec<NodeId> {
-        self.cluster.allocations().allocation_cores(job).map(|(node, _)| node).collect()
+        self.cluster.tables().allocation_cores(job).map(|(node, _)| node).collect()
     }
 }
 
@@ -189,7 +189,7 @@ fn lost_script_reruns_elsewhere_with_full_time_limit() {
     let job = world.submit_batch(1, 1, script_request(1));
     world.advance_seconds(63 + 99, &[NodeId(2)]);
     assert_eq!(
-        (world.nodes_of(job), world.cluster.jobs().get(job).unwrap().rerun_count()),
+        (world.nodes_of(job), world.cluster.tables().job(job).unwrap().rerun_count()),
         (vec![NodeId(2)], 1)
     );
     assert!(!world.has_stopped());
@@ -210,7 +210,7 @@ fn late_end_report_counts_only_before_the_rerun() {
         world.list_attempt(job, true);
         world.end_attempt(job, 0, Outcome::Exited(0));
         assert_eq!(
-            (world.end_state(job), world.cluster.jobs().get(job).unwrap().rerun_count()),
+            (world.end_state(job), world.cluster.tables().job(job).unwrap().rerun_count()),
             (state, others.len() as u64)
         );
         assert_eq!(TestCluster::from_journal(world.records.clone(), world.now).end_state(job), state);
@@ -296,7 +296,9 @@ fn node_is_drained_after_start_failures_of_two_users() {
             (Some(JobEndState::Completed), state)
         );
     }
-    assert!(world.cluster.nodes().get(NodeId(1)).unwrap().drain_reason().unwrap().contains("dcctl explain"));
+    assert!(
+        world.cluster.tables().node(NodeId(1)).unwrap().drain_reason().unwrap().contains("dcctl explain")
+    );
 }
 
 #[test]
@@ -310,8 +312,8 @@ fn jobs_that_start_nowhere_fail_and_drain_nothing() {
     assert!(
         world
             .cluster
-            .nodes()
-            .all()
+            .tables()
+            .all_nodes()
             .all(|node| node.drain_reason().is_none() && node.total_and_used_cores() == (1, 0))
     );
 }
@@ -323,7 +325,7 @@ fn script_refused_by_all_nodes_holds_no_cores() {
     let job = world.submit_batch(1, 1, script_request(1));
     for node in [NodeId(1), NodeId(2)] {
         assert_eq!(
-            (world.held_nodes(job), world.cluster.placement().is_refused_by_nodes(job)),
+            (world.held_nodes(job), world.cluster.tables().is_refused_by_nodes(job)),
             (vec![node], false)
         );
         world.step(ClusterEvent::NodeRefusedJob {
@@ -333,7 +335,7 @@ fn script_refused_by_all_nodes_holds_no_cores() {
         });
         world.sync();
     }
-    assert_eq!((world.held_nodes(job), world.cluster.placement().is_refused_by_nodes(job)), (vec![], true));
+    assert_eq!((world.held_nodes(job), world.cluster.tables().is_refused_by_nodes(job)), (vec![], true));
 }
 
 #[test]
@@ -348,11 +350,11 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
     world.advance_seconds(20, &[NodeId(1), NodeId(2)]);
     assert!(!world.has_stopped());
     world.end_attempt(job, 0, Outcome::Exited(0));
-    assert_eq!((world.nodes_of(job), world.cluster.allocations().allocation_cores(job).count()), (vec![], 0));
+    assert_eq!((world.nodes_of(job), world.cluster.tables().allocation_cores(job).count()), (vec![], 0));
     world.advance_seconds(30, &[NodeId(1), NodeId(2)]);
     world.end_attempt(job, 1, Outcome::Exited(0));
     assert_eq!(
-        (world.end_state(job), world.cluster.jobs().get(job).unwrap().rerun_count()),
+        (world.end_state(job), world.cluster.tables().job(job).unwrap().rerun_count()),
         (Some(JobEndState::Completed), 0)
     );
 }
@@ -372,7 +374,7 @@ fn node_whose_cpus_change_keeps_its_jobs_and_drains_first() {
         ("draining", vec![], false)
     );
     world.end_attempt(running, 0, Outcome::Exited(0));
-    assert_eq!(world.cluster.jobs().get(running).unwrap().status(), Some(0));
+    assert_eq!(world.cluster.tables().job(running).unwrap().status(), Some(0));
     world.step(ClusterEvent::Heartbeat { node, number: 1 });
     world.sync();
     assert_eq!(

@@ -19,7 +19,7 @@ fn submit_gang(world: &mut TestCluster, ranks: usize, protects_files: bool) -> J
 /// Notes the job's running ranks, so that the test can report their ends, and returns their nodes.
 fn note_launches(world: &mut TestCluster, id: JobId) -> Vec<NodeId> {
     world.launched.clear();
-    let view = world.cluster.jobs().get(id).unwrap();
+    let view = world.cluster.tables().job(id).unwrap();
     for running in view.job().expect("the job has ended").all_running() {
         let launch = (NodeId(running.placement.node), running.attempt, running.placement.cpus, running.rank);
         world.launched.insert((id, running.subtask), launch);

@@ -104,7 +104,7 @@ pub(super) fn add_idle_node(
         memory_max_bytes,
         devices,
     })));
-    let node = world.cluster.nodes().node_by_name(name).unwrap();
+    let node = world.cluster.tables().node_by_name(name).unwrap();
     world.step(ClusterEvent::ListingComplete { node });
 }
 
@@ -297,7 +297,7 @@ fn a_gang_that_needs_the_cores_kept_for_gpus_is_refused() {
 #[test]
 fn only_a_script_with_gpus_or_shards_is_offered_the_cores_kept_for_gpus() {
     let world = cluster_of(&[Node { gpus: 1, ..node(4) }]);
-    let size = world.cluster.nodes().node_size(NodeId(1)).unwrap();
+    let size = world.cluster.tables().node_size(NodeId(1)).unwrap();
     for (gres, cores) in [("fpga:1", 1), ("gpu:a100:1", 4), ("shard:1", 4)] {
         let request =
             ShapeRequest { gres_per_node: GresCounts::parse(gres).unwrap(), ..ShapeRequest::default() };
@@ -476,7 +476,7 @@ fn a_job_with_several_queues_runs_in_one_that_would_take_it_alone() {
     };
     let job = submit(&mut world, 1, &gang).unwrap();
     assert_eq!(places(&mut world, job), "n1: n1: n1: n1:");
-    assert_eq!(world.cluster.jobs().queue_label(job), "free");
+    assert_eq!(world.cluster.tables().queue_label(job), "free");
 }
 
 #[test]
@@ -531,7 +531,7 @@ fn a_retry_gets_no_more_than_the_memory_max_of_its_queue() {
         let work = Work { subtasks: vec![(2, 1)], retry_mem_permille: 10_000, ..Work::new(1, "core") };
         let job = submit(&mut world, 1, &work).unwrap();
         world.end_attempt(job, 0, Outcome::OutOfMemory);
-        assert_eq!(world.cluster.jobs().requested_memory_bytes(job), 4 << 30);
+        assert_eq!(world.cluster.tables().requested_memory_bytes(job), 4 << 30);
     }
 }
 

@@ -84,7 +84,7 @@ fn submit(world: &mut TestCluster, key: u8, shape: &ShapeRequest) -> Result<JobI
 }
 
 fn nodes_of(world: &TestCluster, job: JobId) -> Vec<u32> {
-    let nodes = world.cluster.allocations().nodes_in_use(job);
+    let nodes = world.cluster.tables().nodes_in_use(job);
     nodes.into_iter().map(|(node, _)| node.0).collect()
 }
 

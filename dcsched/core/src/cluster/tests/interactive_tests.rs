@@ -86,9 +86,9 @@ fn steps_wait_while_a_lost_launch_of_the_placeholder_is_repeated() {
     world.set_subscribers(job, 1);
     let node = world.register("n1", 1, 1);
     world.step(ClusterEvent::ListingComplete { node });
-    assert!(world.launched.is_empty() && world.cluster.allocations().is_script_unreported(job, None));
+    assert!(world.launched.is_empty() && world.cluster.tables().is_script_unreported(job, None));
     world.sync();
-    assert!(!world.launched.is_empty() && !world.cluster.allocations().is_script_unreported(job, None));
+    assert!(!world.launched.is_empty() && !world.cluster.tables().is_script_unreported(job, None));
 }
 
 #[test]

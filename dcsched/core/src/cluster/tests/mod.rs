@@ -92,7 +92,6 @@ impl TestCluster {
                     let what = (*node, *attempt, placement.cpus.clone(), *rank);
                     self.launched.insert((*job, *subtask), what);
                 }
-                ClusterAction::LookupFailed(failed) => panic!("{failed}"),
                 _ => {}
             }
         }
@@ -123,7 +122,7 @@ impl TestCluster {
             NodeIncarnation { boot_id: [1; 16], start_count, state_dir_id: [1; 16] },
             self.now,
         );
-        self.cluster.nodes().node_by_name(name).unwrap()
+        self.cluster.tables().node_by_name(name).unwrap()
     }
 
     /// Registers a dcd. Returns whether it is accepted.
@@ -169,7 +168,7 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: u64::from(key), job: Box::new(job) });
         self.sync();
-        self.cluster.jobs().job_by_uuid(JobUuid([key; 16])).unwrap_or(JobId::NONE)
+        self.cluster.tables().job_by_uuid(JobUuid([key; 16])).unwrap_or(JobId::NONE)
     }
 
     pub fn submit(&mut self, key: u8, cores: &[u8]) -> JobId {
@@ -183,7 +182,7 @@ impl TestCluster {
 
     /// Reports that a subtask's attempt has ended by the signal that the core ordered for it.
     pub fn end_by_ordered_stop(&mut self, job: JobId, subtask: u32) {
-        let meant = (self.cluster.jobs().get(job).unwrap().uuid(), SubtaskId(subtask));
+        let meant = (self.cluster.tables().job(job).unwrap().uuid(), SubtaskId(subtask));
         let stops = |action: &ClusterAction| matches!(action, ClusterAction::Stop { job, subtask, .. } if (*job, *subtask) == meant);
         assert!(self.actions.iter().any(stops), "{:?}", self.actions);
         self.report_end(job, subtask, Outcome::Signalled(15), true);
@@ -204,7 +203,7 @@ impl TestCluster {
             oom_seen: false,
             usage: Default::default(),
         });
-        let uuid = self.cluster.jobs().get(job).unwrap().uuid();
+        let uuid = self.cluster.tables().job(job).unwrap().uuid();
         self.step(ClusterEvent::StarterReport {
             node,
             job: uuid,
@@ -223,7 +222,7 @@ impl TestCluster {
     }
 
     pub fn node_state(&self, node: NodeId) -> &'static str {
-        self.cluster.nodes().get(node).map_or("forgotten", |node| node.state.as_str())
+        self.cluster.tables().node(node).map_or("forgotten", |node| node.state.as_str())
     }
 
     pub fn take_actions(&mut self) -> Vec<ClusterAction> {
@@ -555,7 +554,7 @@ fn restarted_scheduler_waits_for_longest_granted_lease() {
     }
     cluster.set_last_seq(before.records.len() as u64);
     cluster.step(0, ClusterEvent::Start, &mut Vec::new());
-    assert!(cluster.nodes().lease_expiry(NodeId(1)).unwrap() > 60 * SECOND);
+    assert!(cluster.tables().lease_expiry(NodeId(1)).unwrap() > 60 * SECOND);
 }
 
 #[test]
@@ -665,7 +664,7 @@ fn a_node_that_was_forgotten_registers_anew() {
     world.step(ClusterEvent::NodeDisconnected { node: a });
     world.wait(63 * SECOND);
     world.step(ClusterEvent::ForgetNode { node: a });
-    assert_eq!((world.node_state(a), world.cluster.nodes().node_by_name("a")), ("forgotten", None));
+    assert_eq!((world.node_state(a), world.cluster.tables().node_by_name("a")), ("forgotten", None));
     let job = world.submit(1, &[1]);
     let b = world.add_node("a", 2);
     assert!(b > a && world.nodes_of(job) == [b]);

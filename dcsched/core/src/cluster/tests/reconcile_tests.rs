@@ -19,7 +19,7 @@ fn ended_attempt(attempt: u32) -> HeldAttempt {
 }
 
 fn status(world: &TestCluster, job: JobId) -> Option<u8> {
-    world.cluster.jobs().get(job).unwrap().status()
+    world.cluster.tables().job(job).unwrap().status()
 }
 
 fn abandoned_count(world: &TestCluster) -> usize {
@@ -150,6 +150,6 @@ fn unjournalled_launch_is_recorded_when_node_lists_it() {
     list_attempts(&mut world, node, 1, vec![ended_attempt(1)]);
     world.end_attempt(job, 0, OK);
     assert!(world.records.contains(&lost[0]), "{:?}", world.records);
-    assert!(world.cluster.jobs().get(job).unwrap().first_launch().is_some());
+    assert!(world.cluster.tables().job(job).unwrap().first_launch().is_some());
     assert_eq!(status(&world, job), Some(0));
 }

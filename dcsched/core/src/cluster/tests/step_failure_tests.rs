@@ -14,7 +14,7 @@ impl TestCluster {
         request: ResourceRequest,
         decoded: DecodedSubmission,
     ) -> JobId {
-        let key = [self.cluster.jobs().last_job_id().0 as u8 + 1; 16];
+        let key = [self.cluster.tables().last_job_id().0 as u8 + 1; 16];
         let job = JobSubmission {
             uuid: JobUuid(key),
             key,
@@ -25,7 +25,7 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.sync();
-        self.cluster.jobs().job_by_uuid(JobUuid(key)).unwrap()
+        self.cluster.tables().job_by_uuid(JobUuid(key)).unwrap()
     }
 
     /// Submits an srun of `tasks` on `count` of these nodes. The step is detached, and so needs no client.
@@ -61,7 +61,7 @@ impl TestCluster {
 
     fn start_step(&mut self, script: JobId, step: StepRequest, nodes: &[NodeId]) -> JobId {
         let step = self.submit_step(script, step, nodes.len(), nodes.len(), nodes);
-        for running in self.cluster.jobs().get(step).unwrap().job().unwrap().all_running() {
+        for running in self.cluster.tables().job(step).unwrap().job().unwrap().all_running() {
             let launch =
                 (NodeId(running.placement.node), running.attempt, running.placement.cpus, running.rank);
             self.launched.insert((step, running.subtask), launch);
@@ -170,7 +170,7 @@ fn step_that_needs_a_lost_node_fails_without_waiting() {
             if is_forgotten {
                 world.step(ClusterEvent::Drain { node: NodeId(2), drain: true, reason: String::new() });
                 world.step(ClusterEvent::ForgetNode { node: NodeId(2) });
-                assert_eq!(world.cluster.nodes().node_by_name("n2"), None);
+                assert_eq!(world.cluster.tables().node_by_name("n2"), None);
             }
             if is_restarted {
                 let launched = world.launched;
@@ -228,7 +228,7 @@ fn requeued_script_refuses_jobs_until_its_rerun() {
     let mut world = TestCluster::with_nodes(1);
     let job = world.submit_batch(1, 1, script_request(1));
     let is_accepted = |world: &mut TestCluster| {
-        let last = world.cluster.jobs().last_job_id();
+        let last = world.cluster.tables().last_job_id();
         world.submit_batch(
             1,
             1,

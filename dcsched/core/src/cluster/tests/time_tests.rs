@@ -116,7 +116,7 @@ fn estimated_outage_starts_and_expires_no_job_over_two_reboots() {
     world.register_with_uptime(NodeId(1), 21 * SECOND);
     world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
     world.advance_seconds(29, &[NodeId(1)]);
-    assert!(world.cluster.jobs().get(ended).is_some() && world.nodes_of(later).is_empty());
+    assert!(world.cluster.tables().job(ended).is_some() && world.nodes_of(later).is_empty());
     world.advance_seconds(2, &[NodeId(1)]);
     assert_eq!(world.nodes_of(later), [NodeId(1)]);
 }
@@ -133,7 +133,7 @@ fn node_that_returns_after_its_lease_still_measures_the_outage() {
     world.register_with_uptime(NodeId(1), 201 * SECOND);
     world.step(ClusterEvent::ListingComplete { node: NodeId(1) });
     world.advance_seconds(10, &[NodeId(1)]);
-    assert!(!world.cluster.jobs().is_outage_length_estimated() && world.nodes_of(later).is_empty());
+    assert!(!world.cluster.tables().is_outage_length_estimated() && world.nodes_of(later).is_empty());
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn frozen_node_uptime_is_ignored() {
     world.advance_seconds(50, &[NodeId(1), NodeId(2)]);
     let mut world = world.rebooted(10 * SECOND);
     world.register_with_uptime(NodeId(1), 5 * SECOND);
-    assert!(world.cluster.jobs().is_outage_length_estimated());
+    assert!(world.cluster.tables().is_outage_length_estimated());
     world.register_with_uptime(NodeId(2), 61 * SECOND);
     assert!(matches!(
         world.records.iter().rfind(|it| matches!(it, ClusterRecord::AxisGap { .. })),
@@ -173,7 +173,7 @@ fn wait_for_a_node_is_credited_whole_whatever_its_length() {
         world.advance_seconds(seconds, &[]);
         world.wait(SECOND / 2);
         world.add_node("n2", 1);
-        let started_at = world.cluster.tables.durable.jobs.get(&job).unwrap().started_at.unwrap();
+        let started_at = world.cluster.tables.jobs.get(job).unwrap().started_at.unwrap();
         assert_eq!(world.now - started_at, 10 * SECOND, "after {seconds} s");
     }
 }

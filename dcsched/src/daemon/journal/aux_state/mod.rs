@@ -116,7 +116,7 @@ impl AuxiliaryJournalState {
     pub fn add_to_history(&mut self, decision: &ClusterRecord, core: &Cluster) {
         let ClusterRecord::Job { job, record } = decision else { return };
         let submitted = || {
-            let Some((request, bytes)) = core.jobs().submitted_job(*job) else {
+            let Some((request, bytes)) = core.tables().submitted_job(*job) else {
                 return SubmittedJob::default();
             };
             let job_record = dc_spool::job::abridge_for_history(&bytes, JOB_RECORD_BYTES_MAX);

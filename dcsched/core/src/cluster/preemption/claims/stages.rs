@@ -54,7 +54,7 @@ impl Cluster {
             self.step_job(now, id, JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }, out);
         }
         for &(id, node) in before.difference(&withdrawn) {
-            self.step_job(now, id, self.tables.nodes().node_usability_event(id, node), out);
+            self.step_job(now, id, self.tables.node_usability_event(id, node), out);
         }
     }
 }
@@ -101,24 +101,22 @@ impl PreemptionState {
         let is_due = !victim.is_signalled
             && effects.queue_index.policy().queues[subqueue.queue].sends_signal_at_preemption
             && has_user_signal(effects, id)
-            && !effects.jobs().is_being_stopped(id)
+            && !effects.is_being_stopped(id)
             && !self.may_claim_be_overridden(effects, by);
         if !is_due {
             return;
         }
-        let mut own = effects.allocations().victim_attempts(key);
+        let mut own = effects.victim_attempts(key);
         own.retain(|(job, running)| *job == id && !in_prolog.contains(&(id, running.subtask)));
         if own.is_empty() {
             return;
         }
-        let grace_ns = effects.queues().preempt_grace_ns(id);
+        let grace_ns = effects.preempt_grace_ns(id);
         victim.is_signalled = true;
         victim.grace_end = now.saturating_add(grace_ns);
         victim.ready_since = if grace_ns == 0 { Some(now) } else { None };
         // A scheduler that has restarted since the signal does not repeat it.
-        own.retain(|(_, running)| {
-            !effects.jobs().attempt_knows_of_stop(id, running.subtask, running.attempt)
-        });
+        own.retain(|(_, running)| !effects.attempt_knows_of_stop(id, running.subtask, running.attempt));
         if own.is_empty() {
             return;
         }
@@ -197,7 +195,7 @@ impl PreemptionState {
         // The wait for other victims does not count against this one's grace period.
         victim.grace_end = victim.grace_end.saturating_add(now - since);
         if since < now && now < victim.grace_end {
-            let attempts = effects.allocations().victim_attempts(key);
+            let attempts = effects.victim_attempts(key);
             for request in checkpoint_requests(effects, attempts, victim.grace_end - now) {
                 effects.emit(request);
             }
@@ -211,7 +209,7 @@ impl PreemptionState {
         let Some(victim) = self.victims.get_mut(&key) else { return requests };
         victim.stage = VictimStage::Stopping;
         victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
-        if effects.jobs().is_being_stopped(id) {
+        if effects.is_being_stopped(id) {
             return requests;
         }
         match victim.cause {
@@ -223,7 +221,7 @@ impl PreemptionState {
             VictimCause::Move(cause) => requests.push(Request::RecordMove { key, cause }),
         }
         requests.push(Request::UpdateTimeLimit(id));
-        let ended_by = if effects.jobs().is_rerun_forbidden(id) { victim.preemptor() } else { None };
+        let ended_by = if effects.is_rerun_forbidden(id) { victim.preemptor() } else { None };
         match (subtask, ended_by) {
             (Some(subtask), Some(_)) => {
                 requests.push(Request::CancelTasks { job: id, subtasks: vec![subtask] })
@@ -259,7 +257,7 @@ impl PreemptionState {
                 victim.stage = VictimStage::Killing;
                 // A task that is still a victim for its allocation may already run again elsewhere.
                 let is_running = match key.subtask.zip(victim.attempt) {
-                    Some((subtask, attempt)) => effects.jobs().is_attempt_running(key.job, subtask, attempt),
+                    Some((subtask, attempt)) => effects.is_attempt_running(key.job, subtask, attempt),
                     None => true,
                 };
                 if is_running {
@@ -273,10 +271,10 @@ impl PreemptionState {
 
     fn on_victim_gone(&mut self, tables: &Tables, key: Target) -> Option<Request> {
         let id = key.job;
-        if tables.jobs().is_being_stopped(id) {
+        if tables.is_being_stopped(id) {
             return None;
         }
-        let view = tables.jobs().require(id)?;
+        let view = tables.view_of(id);
         let (cores, _) = view.cores_and_nodes();
         if key.subtask.is_some() && view.resource_request().time_limit_ns.is_some() && cores == 0 {
             // The job's time limit must not run out while it waits.
@@ -313,11 +311,9 @@ fn update_checkpointing_victim(
     if !has_victim_cores(tables, key, victim) {
         return false;
     }
-    victim
-        .unanswered
-        .retain(|(job, subtask), attempt| tables.jobs().is_attempt_running(*job, *subtask, *attempt));
+    victim.unanswered.retain(|(job, subtask), attempt| tables.is_attempt_running(*job, *subtask, *attempt));
     let has_saved = victim.unanswered.is_empty() && !victim.is_signalled;
-    if has_saved || now >= victim.grace_end || tables.jobs().is_being_stopped(key.job) {
+    if has_saved || now >= victim.grace_end || tables.is_being_stopped(key.job) {
         victim.ready_since.get_or_insert(now);
     }
     if victim.is_signalled {
@@ -330,7 +326,7 @@ fn update_checkpointing_victim(
     }
     let needs_it = |claim: &&PreemptionClaim| {
         claim.victims.contains(&key)
-            && tables.queues().is_still_pending(claim.priority_key)
+            && tables.is_still_pending(claim.priority_key)
             && victim.nodes.iter().any(|node| claim.claimed.contains_key(node))
     };
     let Some(claim) = tables.pass.claims().iter().find(needs_it) else { return false };
@@ -340,11 +336,10 @@ fn update_checkpointing_victim(
 
 /// Whether a preemption victim still has its cores.
 fn has_victim_cores(tables: &Tables, Target { job: id, subtask }: Target, victim: &PreemptionVictim) -> bool {
-    let jobs = tables.jobs();
     let is_stopped = victim.stage != VictimStage::Checkpointing;
     if let Some(subtask) = subtask {
         if let Some(attempt) = victim.attempt
-            && jobs.is_attempt_running(id, subtask, attempt)
+            && tables.is_attempt_running(id, subtask, attempt)
         {
             return true;
         }
@@ -352,14 +347,14 @@ fn has_victim_cores(tables: &Tables, Target { job: id, subtask }: Target, victim
         let is_its = |allocation: AllocationView<'_>| {
             allocation.is_ending() && allocation.holdings().any(|held| victim.nodes.contains(&held.node))
         };
-        return is_stopped && tables.allocations().of_job(id).any(is_its);
+        return is_stopped && tables.allocation_for_job(id).any(is_its);
     }
-    let has_cores = tables.allocations().allocation_cores(id).next().is_some() || jobs.has_node_shares(id);
-    has_cores && (!is_stopped || jobs.is_being_stopped(id))
+    let has_cores = tables.allocation_cores(id).next().is_some() || tables.has_node_shares(id);
+    has_cores && (!is_stopped || tables.is_being_stopped(id))
 }
 
 fn has_user_signal(tables: &Tables, id: JobId) -> bool {
-    let Some(spec) = tables.jobs().spec_of(id) else { return false };
+    let Some(spec) = tables.spec_of(id) else { return false };
     spec.options.failure.warning.is_some()
 }
 
@@ -367,7 +362,7 @@ fn preemption_record(tables: &Tables, now: Tick, key: Target, by: JobId) -> Clus
     let lost_ms = unsaved_work::unsaved_core_ms(tables, key, u64::MAX);
     let mut attempt = None;
     if let Some(subtask) = key.subtask
-        && let Some(job) = tables.jobs().decoded_job(key.job)
+        && let Some(job) = tables.decoded_job(key.job)
         && let Some(running) = job.running(subtask)
     {
         attempt = Some(running.attempt);
@@ -378,12 +373,11 @@ fn preemption_record(tables: &Tables, now: Tick, key: Target, by: JobId) -> Clus
 fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
     let mut requests = Vec::new();
     let mut stopped = BTreeSet::new();
-    for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.allocations().victim_attempts(key)
-    {
-        if job != key.job && signal == SIGTERM && tables.jobs().stops_its_own_steps(key.job) {
+    for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.victim_attempts(key) {
+        if job != key.job && signal == SIGTERM && tables.stops_its_own_steps(key.job) {
             continue;
         }
-        if job != key.job && !tables.jobs().is_being_stopped(job) && stopped.insert(job) {
+        if job != key.job && !tables.is_being_stopped(job) && stopped.insert(job) {
             if key.subtask.is_some() {
                 // The task goes on without its step's work, and may end before its own signal arrives.
                 requests.push(Request::RecordStopKnown(key));
