@@ -21,7 +21,6 @@ mod preemption;
 mod priority;
 mod query;
 mod refusal;
-mod request;
 #[cfg(test)]
 mod run_tests;
 mod scheduling;
@@ -74,18 +73,15 @@ pub use tables::Tables;
 
 use admission::dependencies::DependencyTracker;
 use admission::submit;
-use allocations::allocation::{self, STOPPED_BY_SIGTERM};
+use allocations::allocation::STOPPED_BY_SIGTERM;
 use dc_job::job::{JobAction, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
-use jobs::{deadlines, ended, file_protection, interactive, starters};
+use jobs::{deadlines, ended, interactive, starters};
 use moves::gaps;
-use nodes::{duplicate, lease, outage};
-use occupancy::end;
+use nodes::{duplicate, outage};
 use preemption::{stop_notes, unsaved_work};
 use priority::{fair_share, queue_index};
-use request::Request;
-use scheduling::operator_reservations;
 use state::live_node::LiveNode;
 use state::time_axis;
 use tables::{AfterSync, Effects};
@@ -205,8 +201,12 @@ impl Cluster {
                 if policy != *self.tables.queue_index.policy() {
                     self.preemption.take_classes_awaiting_proof();
                 }
-                let requests = queue_index::on_policy_changed(&mut self.tables, policy, calendar, out);
-                self.perform(now, requests, out);
+                for id in queue_index::on_policy_changed(&mut self.tables, policy, calendar, out) {
+                    if self.tables.policy_hold_reason(id).is_some() {
+                        self.hold_back_if_waiting(id);
+                    }
+                    self.dependencies.recheck_held_job(&self.tables, id);
+                }
             }
             ClusterEvent::Durable { seq } => self.on_durable(now, seq, out),
             ClusterEvent::DiskSpace { has_space } => submit::on_disk_space(&mut self.tables, has_space),
@@ -217,13 +217,11 @@ impl Cluster {
             ClusterEvent::ListingComplete { node } => self.on_listing_complete(now, node, out),
             ClusterEvent::Occupancy { node, report } => self.on_occupancy_report(now, node, report, out),
             ClusterEvent::Heartbeat { node, number } => {
-                let requests = lease::on_heartbeat(&mut self.tables, now, node, number, out);
-                self.perform(now, requests, out);
+                self.on_heartbeat(now, node, number, out);
             }
             ClusterEvent::NodeDisconnected { node } => {
                 self.process_deferred_ends(now, Some(node), out);
-                let requests = lease::on_node_disconnected(&mut self.tables, node);
-                self.perform(now, requests, out);
+                self.on_node_disconnected(now, node, out);
             }
             ClusterEvent::StarterReport { node, job, starter, seq, report } => {
                 self.on_starter_report(now, node, job, (starter, seq), *report, out);
@@ -252,31 +250,29 @@ impl Cluster {
                     stop_notes::on_step_subscribed(&mut self.tables, job, out);
                 }
                 deadlines::on_subscriber_count(&mut self.tables, now, job, count);
-                let request = submit::abandon_merge(&self.tables, job, None);
-                self.perform(now, request, out);
+                self.abandon_merge(now, job, None, out);
             }
             ClusterEvent::Stop { job, reason } => {
                 // The srun or dcrun of a step passes on the SIGTERM of its script's preemption.
                 let is_step = matches!(self.tables.allocation_of(job), Some(script) if script != job);
                 if !is_step || reason != STOPPED_BY_SIGTERM {
-                    self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
+                    self.revoke_grace(Target::whole(job), out);
                 }
                 jobs::killed_steps::on_stop_requested(&mut self.tables, job);
                 self.stop_job(now, job, reason, String::new(), out);
             }
             ClusterEvent::Cancel { jobs } => {
                 for job in jobs {
-                    self.perform(now, [Request::RevokeGrace(Target::whole(job))], out);
+                    self.revoke_grace(Target::whole(job), out);
                     jobs::killed_steps::on_stop_requested(&mut self.tables, job);
                     self.stop_job(now, job, STOPPED_BY_SIGTERM, String::new(), out);
                 }
             }
             ClusterEvent::CancelTasks { job, subtasks } => {
                 for subtask in &subtasks {
-                    self.perform(now, [Request::RevokeGrace(Target::subtask(job, *subtask))], out);
+                    self.revoke_grace(Target::subtask(job, *subtask), out);
                 }
-                let requests = stop_notes::cancel_tasks(&mut self.tables, job, subtasks, out);
-                self.perform(now, requests, out);
+                self.cancel_tasks(now, job, subtasks, out);
             }
             ClusterEvent::StepDone { job, subtask, step } => {
                 self.tables.commit_record(ClusterRecord::StepDone { job, subtask, step }, out);
@@ -286,13 +282,7 @@ impl Cluster {
             }
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
-                let request = file_protection::record_use_of_checkpoints(
-                    &self.tables,
-                    job,
-                    &progress,
-                    polls_for_checkpoints,
-                );
-                self.perform(now, request, out);
+                self.record_use_of_checkpoints(now, job, &progress, polls_for_checkpoints, out);
                 let has_news = unsaved_work::on_checkpoint_counts(
                     &mut self.tables,
                     now,
@@ -326,8 +316,7 @@ impl Cluster {
                 interactive::on_command_failed(&mut self.tables, job, outcome)
             }
             ClusterEvent::Drain { node, drain, reason } => {
-                let requests = submit::on_drain(&mut self.tables, node, drain, reason, out);
-                self.perform(now, requests, out);
+                self.on_drain(now, node, drain, reason, out);
             }
             ClusterEvent::MoveJobs { nodes } => {
                 self.moves.on_move_jobs(&mut self.tables.effects(out), &nodes)
@@ -346,8 +335,7 @@ impl Cluster {
             self.close_axis_gap(now, 0, out);
         }
         self.downtime.update_stalls(&mut self.tables.effects(out), now);
-        let requests = operator_reservations::stop_jobs_of_ended_reservations(&mut self.tables, now, out);
-        self.perform(now, requests, out);
+        self.stop_jobs_of_ended_reservations(now, out);
         self.advance_occupancies(now, out);
         // Dependent jobs must see how a job ended before that job is forgotten.
         self.resolve_aftercorr(now, out);
@@ -356,8 +344,7 @@ impl Cluster {
         ended::expire_ended_jobs(&mut self.tables, now, |id| self.dependencies.is_epilog_awaited(id), out);
         self.check_controlled_nodes(now, out);
         self.run_scheduling_pass(now, out);
-        let requests = end::send_occupancy_orders(&mut self.tables, out);
-        self.perform(now, requests, out);
+        self.send_occupancy_orders(out);
         let awaited_seq = self.unsynced_submissions.last_seq().max(self.acks.last_seq());
         self.tables.journal.request_sync_of(awaited_seq, out);
     }
@@ -405,15 +392,11 @@ impl Cluster {
             let is_uncertain = self.downtime.is_run_time_uncertain(&self.tables, now, job);
             let has_allocation = self.tables.durable.allocations.contains_key(&job);
             if has_allocation {
-                let requests =
-                    allocation::on_allocation_deadline(&mut self.tables, now, job, is_uncertain, out);
-                self.perform(now, requests, out);
+                self.on_allocation_deadline(now, job, is_uncertain, out);
             } else {
-                let request = deadlines::on_time_limit_deadline(&mut self.tables, now, job, is_uncertain);
-                self.perform(now, request, out);
+                self.on_time_limit_deadline(now, job, is_uncertain, out);
             }
-            let request = deadlines::on_orphan_deadline(&mut self.tables, now, job);
-            self.perform(now, request, out);
+            self.on_orphan_deadline(now, job, out);
             if deadlines::take_due_block_check(&mut self.tables, now, job) {
                 self.step_job(now, job, JobEvent::Deadline, out);
             }

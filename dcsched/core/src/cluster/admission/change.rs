@@ -1,10 +1,9 @@
 //! Changes of single jobs: hold, release, update and requeue.
 
-use super::{multi_queue, resize, transfer};
+use super::{multi_queue, transfer};
 use crate::cluster::allocations::allocation;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::control::{held_tasks, tasks};
-use crate::cluster::jobs::ended_requeue;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Refusal, Tables, Target};
 use dc_job::job::{JobEvent, JobPhase};
@@ -229,8 +228,7 @@ impl Cluster {
         let ended =
             if change.requeue { self.tables.ended_runs(id, change.tasks.as_ref()) } else { Vec::new() };
         if !ended.is_empty() {
-            let requests = ended_requeue::requeue_ended_runs(&mut self.tables, id, ended);
-            self.perform(now, requests, out);
+            self.requeue_ended_runs(now, id, ended, out);
             // Other named tasks may run.
             change.requeue = change.tasks.is_some();
             if *change == Change::default() {
@@ -243,8 +241,7 @@ impl Cluster {
                 tasks::change_tasks(&mut self.tables, id, subtasks, TaskChange::TimeLimit { seconds }, out);
             }
             if let Some(held) = change.held {
-                let requests = held_tasks::set_task_holds(&mut self.tables, id, tasks, held, out);
-                self.perform(now, requests, out);
+                self.set_task_holds(now, id, tasks, held, out);
             }
             let subtasks = if change.requeue { self.tables.running_tasks(id, tasks) } else { Vec::new() };
             tasks::change_tasks(&mut self.tables, id, subtasks.clone(), TaskChange::Requeued, out);
@@ -287,8 +284,7 @@ impl Cluster {
         if is_resized {
             self.tables.pass.drop_backfill_reservations(id);
             if had_plain_tasks {
-                let request = resize::rebuild_resized_array(&mut self.tables, id);
-                self.perform(now, request, out);
+                self.rebuild_resized_array(now, id, out);
             }
         }
         self.hold_back_if_waiting(id);
@@ -341,6 +337,11 @@ impl Cluster {
         self.tables.commit_record(ClusterRecord::Requeued { job: id }, out);
         self.step_job(now, id, JobEvent::Paused(false), out);
         true
+    }
+
+    pub(crate) fn requeue_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        self.on_change(now, id, Box::new(Change { requeue: true, ..Change::default() }), out);
+        self.resolve_dependencies(now, out);
     }
 }
 

@@ -8,7 +8,6 @@ use super::aftercorr;
 use super::aftercorr::AftercorrTracker;
 use super::epilog_waits::{DueEpilog, EpilogWaits, due_epilog};
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, JobKind, RunId, Tables};
 use dc_job::job::SubtaskPhase;
 use dc_model::cluster::control::ControlRecord;
@@ -512,18 +511,17 @@ fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
     true
 }
 
-/// Puts a held-back job into the queue.
-fn release_held_job(tables: &mut Tables, id: JobId) -> Option<Request> {
-    let live = &mut tables.jobs[id].live;
-    live.is_held_back = false;
-    if live.job.is_some() {
-        return Some(Request::RefreshJob(id));
-    }
-    tables.enqueue_undecoded_job(id);
-    None
-}
-
 impl Cluster {
+    /// Puts a held-back job into the queue.
+    fn release_held_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let live = &mut self.tables.jobs[id].live;
+        live.is_held_back = false;
+        if live.job.is_some() {
+            return self.refresh_job_rules(now, id, out);
+        }
+        self.tables.enqueue_undecoded_job(id);
+    }
+
     /// Enables `singleton` dependencies, which need jobs' names. Call before replay.
     #[must_use]
     pub fn with_job_name_reader(mut self, read_job_name: JobNameFn) -> Self {
@@ -560,8 +558,7 @@ impl Cluster {
             {
                 self.stop_job(now, id, StopReason::Error, why, out);
             } else if self.dependencies.held_back_reason(&self.tables, id).is_none() {
-                let request = release_held_job(&mut self.tables, id);
-                self.perform(now, request, out);
+                self.release_held_job(now, id, out);
                 if self.tables.is_waiting_for_nodes(id) && self.tables.is_job_running(id) {
                     self.tables.jobs.mark_pending(id);
                 }

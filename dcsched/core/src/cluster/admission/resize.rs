@@ -1,8 +1,10 @@
 //! A new size of a waiting script or array, and a new throttle of an array.
 
-use crate::cluster::request::Request;
+use crate::cluster::Cluster;
+use crate::cluster::ClusterAction;
 use crate::cluster::{JobId, JobKind, Tables};
 use dc_job::job::{Job, JobEvent, JobSpec, SubtaskNeed};
+use dc_model::Tick;
 use dc_model::cluster::Change;
 
 impl Tables {
@@ -63,11 +65,18 @@ impl Tables {
     }
 }
 
-/// Rebuilds the state machine of an idle array whose tasks were plain subtasks, as a restart would.
-pub(super) fn rebuild_resized_array(tables: &mut Tables, id: JobId) -> Option<Request> {
-    let old = tables.decoded_job(id)?;
-    let spec = tables.with_present_size(id, old.spec().clone());
-    let job = Job::from_durable(spec, old.durable().clone());
-    tables.jobs[id].live.set_job(job);
-    Some(Request::step(id, [JobEvent::Recover, JobEvent::AbandonUnreported { node: None }]))
+impl Cluster {
+    /// Rebuilds the state machine of an idle array whose tasks were plain subtasks, as a restart would.
+    pub(crate) fn rebuild_resized_array(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(old) = self.tables.decoded_job(id) else { return };
+        let spec = self.tables.with_present_size(id, old.spec().clone());
+        let job = Job::from_durable(spec, old.durable().clone());
+        self.tables.jobs[id].live.set_job(job);
+        self.step_job_with_events(
+            now,
+            id,
+            [JobEvent::Recover, JobEvent::AbandonUnreported { node: None }],
+            out,
+        );
+    }
 }

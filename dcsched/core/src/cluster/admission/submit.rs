@@ -3,9 +3,7 @@
 use super::admit;
 use crate::cluster::allocations::NodePools;
 use crate::cluster::jobs::{ended, gather};
-use crate::cluster::nodes::spool_failure::stop_if_out_of_spools;
 use crate::cluster::preemption::stop_notes;
-use crate::cluster::request::Request;
 use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::task_numbers::next_job_number;
@@ -18,56 +16,12 @@ use dc_model::cluster::script_run::DoneStep;
 use dc_model::cluster::{ClusterRecord, NodeCheck};
 use dc_model::{JobUuid, StopReason, SubtaskId, Tick, exit};
 
-/// Ends the merge of a job that is being stopped, if no client is doing that merge.
-pub(crate) fn abandon_merge(tables: &Tables, id: JobId, new_stop: Option<StopReason>) -> Option<Request> {
-    let view = tables.job(id)?;
-    if matches!(new_stop, None | Some(StopReason::TimeLimit)) && view.job()?.spec().merges_after_failure() {
-        return None;
-    }
-    if view.waits_for_merge() && view.subscriber_count() == 0 && matches!(view.phase(), JobPhase::Stopping(_))
-    {
-        return Some(Request::step(id, [JobEvent::MergeEnded { status: exit::DC_ERROR }]));
-    }
-    None
-}
-
 /// Records that the disk is full, or has space again.
 pub(crate) fn on_disk_space(tables: &mut Tables, has_space: bool) {
     if has_space && !tables.journal.has_disk_space() {
         tables.pass.request_pass();
     }
     tables.journal.set_disk_space(has_space);
-}
-
-/// Drains a node, so that nothing new starts there, or resumes it.
-pub(crate) fn on_drain(
-    tables: &mut Tables,
-    node: NodeId,
-    drain: bool,
-    reason: String,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Some(record) = tables.durable.nodes.get(&node) else { return Vec::new() };
-    if !drain {
-        // Whatever made the node refuse jobs may have been repaired.
-        tables.jobs.clear_faults_of_node(node);
-        if let Some(live_node) = tables.nodes.live_mut(node) {
-            live_node.blamed_by.clear();
-        }
-        tables.pass.request_pass();
-    }
-    let new_reason = if drain { Some(&reason) } else { None };
-    if record.drain_reason.as_ref() == new_reason {
-        return Vec::new();
-    }
-    let is_full = drain && NodeCheck::of_drain_reason(&reason) == Some(NodeCheck::DiskSpace);
-    tables.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
-    tables.pass.request_pass();
-    let mut requests = vec![Request::UpdateNode(node)];
-    if is_full {
-        requests.extend(tables.jobs.ids().filter_map(|id| stop_if_out_of_spools(tables, id)));
-    }
-    requests
 }
 
 /// What a submitted gather needs in order to start.
@@ -195,6 +149,61 @@ fn store_job(
 }
 
 impl Cluster {
+    /// Ends the merge of a job that is being stopped, if no client is doing that merge.
+    pub(crate) fn abandon_merge(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        new_stop: Option<StopReason>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(view) = self.tables.job(id) else { return };
+        if matches!(new_stop, None | Some(StopReason::TimeLimit))
+            && view.job().is_none_or(|job| job.spec().merges_after_failure())
+        {
+            return;
+        }
+        if view.waits_for_merge()
+            && view.subscriber_count() == 0
+            && matches!(view.phase(), JobPhase::Stopping(_))
+        {
+            self.step_job(now, id, JobEvent::MergeEnded { status: exit::DC_ERROR }, out);
+        }
+    }
+
+    /// Drains a node, so that nothing new starts there, or resumes it.
+    pub(crate) fn on_drain(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        drain: bool,
+        reason: String,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(record) = self.tables.durable.nodes.get(&node) else { return };
+        if !drain {
+            // Whatever made the node refuse jobs may have been repaired.
+            self.tables.jobs.clear_faults_of_node(node);
+            if let Some(live_node) = self.tables.nodes.live_mut(node) {
+                live_node.blamed_by.clear();
+            }
+            self.tables.pass.request_pass();
+        }
+        let new_reason = if drain { Some(&reason) } else { None };
+        if record.drain_reason.as_ref() == new_reason {
+            return;
+        }
+        let is_full = drain && NodeCheck::of_drain_reason(&reason) == Some(NodeCheck::DiskSpace);
+        self.tables.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
+        self.tables.pass.request_pass();
+        self.update_node(now, node, out);
+        if is_full {
+            for id in Vec::from_iter(self.tables.jobs.ids()) {
+                self.stop_if_out_of_spools(now, id, out);
+            }
+        }
+    }
+
     /// Accepts a submitted job, or answers with the existing job that has the same idempotency key.
     pub(crate) fn on_submit(
         &mut self,
@@ -268,7 +277,6 @@ impl Cluster {
         self.end_suspension(now, Target::whole(id), out);
         stop_notes::on_step_stopping(&mut self.tables, id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
-        let request = abandon_merge(&self.tables, id, Some(reason));
-        self.perform(now, request, out);
+        self.abandon_merge(now, id, Some(reason), out);
     }
 }

@@ -5,7 +5,6 @@ use super::node_cores;
 use super::table::AllocationKey;
 use crate::cluster::jobs::step;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
-use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, RunId, Tables, Target};
 use dc_model::cluster::{ClusterRecord, NodeHolding};
@@ -199,59 +198,6 @@ pub(crate) fn recover_allocations(tables: &mut Tables) {
     tables.pass.request_pass();
 }
 
-/// Ends an allocation at its time limit. The limit may have been extended since this deadline was set.
-pub(crate) fn on_allocation_deadline(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    is_uncertain: bool,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    if !tables.is_past_time_limit(now, id)
-        || tables.is_being_requeued(id)
-        || tables.continues_after_gap(Target::whole(id))
-    {
-        return Vec::new();
-    }
-    let has_idle_script = tables.job(id).is_some() && !tables.has_active_attempts(id);
-    if is_uncertain || has_idle_script {
-        tables.jobs.add_deadline(now + TIME_LIMIT_DEFERRAL_NS, id);
-        return Vec::new();
-    }
-    free_allocation(tables, id, StopReason::TimeLimit, out)
-}
-
-/// Ends an allocation that is released or over its time limit: its jobs are stopped for this reason, and
-/// its cores become free when the last of them has ended.
-pub(crate) fn free_allocation(
-    tables: &mut Tables,
-    id: JobId,
-    reason: StopReason,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Some(allocation) = tables.durable.allocations.get(&id) else { return Vec::new() };
-    if allocation.is_freed {
-        return Vec::new();
-    }
-    tables.commit_record(ClusterRecord::AllocationFreed { allocation: id }, out);
-    tables.jobs.clear_pending(id);
-    stop_allocation(tables, id, reason)
-}
-
-fn stop_allocation(tables: &Tables, id: JobId, reason: StopReason) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let spares_steps = tables.stops_its_own_steps(id);
-    for job in tables.jobs_in(id).filter(|job| *job == id || !spares_steps) {
-        let why = match reason {
-            StopReason::TimeLimit if job == id => "stopped at its time limit (-t)".to_owned(),
-            _ => format!("its allocation {id} has ended"),
-        };
-        requests.push(Request::StopJob { job, reason, why });
-    }
-    requests.push(Request::EndAllocationIfEmpty(id));
-    requests
-}
-
 /// Adds a job to its allocation, which lasts until all its jobs have ended.
 pub(crate) fn enter_allocation(tables: &mut Tables, job: JobId) {
     step::register_step(tables, job);
@@ -296,6 +242,59 @@ pub(crate) fn release_allocation_cores(tables: &mut Tables, id: JobId) {
 }
 
 impl Cluster {
+    /// Ends an allocation at its time limit. The limit may have been extended since this deadline was set.
+    pub(crate) fn on_allocation_deadline(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        is_uncertain: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if !self.tables.is_past_time_limit(now, id)
+            || self.tables.is_being_requeued(id)
+            || self.tables.continues_after_gap(Target::whole(id))
+        {
+            return;
+        }
+        let has_idle_script = self.tables.job(id).is_some() && !self.tables.has_active_attempts(id);
+        if is_uncertain || has_idle_script {
+            self.tables.jobs.add_deadline(now + TIME_LIMIT_DEFERRAL_NS, id);
+            return;
+        }
+        self.free_allocation(now, id, StopReason::TimeLimit, out);
+    }
+
+    /// Ends an allocation that is released or over its time limit: its jobs are stopped for this reason, and
+    /// its cores become free when the last of them has ended.
+    pub(crate) fn free_allocation(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        reason: StopReason,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(allocation) = self.tables.durable.allocations.get(&id) else { return };
+        if allocation.is_freed {
+            return;
+        }
+        self.tables.commit_record(ClusterRecord::AllocationFreed { allocation: id }, out);
+        self.tables.jobs.clear_pending(id);
+        self.stop_allocation(now, id, reason, out);
+    }
+
+    fn stop_allocation(&mut self, now: Tick, id: JobId, reason: StopReason, out: &mut Vec<ClusterAction>) {
+        let spares_steps = self.tables.stops_its_own_steps(id);
+        let jobs = Vec::from_iter(self.tables.jobs_in(id).filter(|job| *job == id || !spares_steps));
+        for job in jobs {
+            let why = match reason {
+                StopReason::TimeLimit if job == id => "stopped at its time limit (-t)".to_owned(),
+                _ => format!("its allocation {id} has ended"),
+            };
+            self.stop_job(now, job, reason, why, out);
+        }
+        maybe_end_allocation(&mut self.tables, id, out);
+    }
+
     /// After a scheduler restart, continues to free the allocations that were being freed, and frees those whose job
     /// has ended.
     pub(crate) fn resume_freeing_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
@@ -304,8 +303,7 @@ impl Cluster {
         let of_ended_jobs: Vec<JobId> =
             self.tables.durable.allocations.keys().copied().filter(has_ended).collect();
         for id in of_ended_jobs {
-            let requests = free_allocation(&mut self.tables, id, STOPPED_BY_SIGTERM, out);
-            self.perform(now, requests, out);
+            self.free_allocation(now, id, STOPPED_BY_SIGTERM, out);
         }
         let freed = self.tables.durable.allocations.iter().filter(|(_, allocation)| allocation.is_freed);
         let freed: Vec<JobId> = freed.map(|(id, _)| *id).collect();
@@ -319,8 +317,7 @@ impl Cluster {
             } else {
                 STOPPED_BY_SIGTERM
             };
-            let requests = stop_allocation(&self.tables, id, reason);
-            self.perform(now, requests, out);
+            self.stop_allocation(now, id, reason, out);
         }
     }
 
@@ -342,8 +339,7 @@ impl Cluster {
 
     /// Removes an ended job from its allocation. The end of a script also frees the script's allocation.
     pub(crate) fn leave_allocation(&mut self, now: Tick, job: JobId, out: &mut Vec<ClusterAction>) {
-        let requests = step::clean_up_steps(&mut self.tables, job);
-        self.perform(now, requests, out);
+        self.clean_up_steps(now, job, out);
         match self.tables.allocations.key_of_parent_task(job) {
             Some(task) => {
                 self.tables.allocations.leave(task, job);
@@ -355,8 +351,7 @@ impl Cluster {
         self.tables.allocations.leave(AllocationKey::own(id), job);
         self.dependencies.recheck_held_job(&self.tables, id);
         if id == job {
-            let requests = free_allocation(&mut self.tables, id, STOPPED_BY_SIGTERM, out);
-            self.perform(now, requests, out);
+            self.free_allocation(now, id, STOPPED_BY_SIGTERM, out);
             self.stop_remaining_steps(now, id, &format!("its allocation {id} has ended"), out);
         }
         maybe_end_allocation(&mut self.tables, id, out);

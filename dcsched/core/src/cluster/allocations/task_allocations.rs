@@ -8,7 +8,6 @@ use super::table::AllocationKey;
 use super::view::AllocationView;
 use crate::cluster::jobs::apply;
 use crate::cluster::moves::gaps;
-use crate::cluster::request::Request;
 use crate::cluster::scheduling::backfill;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::state::node_shares::NodeShare;
@@ -129,31 +128,6 @@ pub(crate) fn give_up_unused_allocations(tables: &mut Tables, array: JobId, lost
     events
 }
 
-/// Takes up a task that has run since before the scheduler's restart. Without its allocation it is killed.
-pub(crate) fn adopt_task(
-    tables: &mut Tables,
-    now: Tick,
-    array: JobId,
-    (node, uuid): (NodeId, JobUuid),
-    &HeldAttempt { subtask, attempt, rank, .. }: &HeldAttempt,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut joined = None;
-    if let Some(allocation) = tables.allocation_for_subtask(array, subtask)
-        && let Some(of_script) = allocation.task_holdings().first()
-        && of_script.node == node
-    {
-        joined = add_script_share(tables, now, allocation.key);
-    }
-    let Some((node_share, mut events)) = joined else {
-        out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
-        return Vec::new();
-    };
-    events.push(JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true });
-    events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
-    vec![Request::RecordJobStart(array), Request::step(array, events), Request::RecordSuccessfulStart(array)]
-}
-
 /// Whether the script of a task runs in its allocation, or may still be reported after a restart.
 fn has_script(tables: &Tables, allocation: AllocationView<'_>) -> bool {
     let Some(live) = tables.jobs.live(allocation.key.job) else { return false };
@@ -190,6 +164,34 @@ fn end_task_allocation(tables: &mut Tables, key: AllocationKey, out: &mut Vec<Cl
 }
 
 impl Cluster {
+    /// Takes up a task that has run since before the scheduler's restart. Without its allocation it is killed.
+    pub(crate) fn adopt_task(
+        &mut self,
+        now: Tick,
+        array: JobId,
+        (node, uuid): (NodeId, JobUuid),
+        &HeldAttempt { subtask, attempt, rank, .. }: &HeldAttempt,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let mut joined = None;
+        if let Some(allocation) = self.tables.allocation_for_subtask(array, subtask)
+            && let Some(of_script) = allocation.task_holdings().first()
+            && of_script.node == node
+        {
+            let key = allocation.key;
+            joined = add_script_share(&mut self.tables, now, key);
+        }
+        let Some((node_share, mut events)) = joined else {
+            out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+            return;
+        };
+        events.push(JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true });
+        events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: vec![0] });
+        self.record_job_start(now, array, out);
+        self.step_job_with_events(now, array, events, out);
+        crate::cluster::preemption::preemptor::record_successful_start(&mut self.tables, now, array);
+    }
+
     /// Gives an allocation to as many of an array's waiting tasks as fit, and reserves nodes for the next.
     pub(crate) fn place_array_tasks(
         &mut self,

@@ -1,24 +1,16 @@
 //! Nodes that an operator has set down: they are drained, and their jobs fare as after the loss of a node, but get their
 //! grace period.
 
+use crate::cluster::Cluster;
 use crate::cluster::allocations::{allocation, replacement};
-use crate::cluster::jobs::step_failure;
-use crate::cluster::preemption::{stop_notes, victims};
-use crate::cluster::request::Request;
+use crate::cluster::preemption::victims;
 use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables, Target};
 use dc_job::job::JobEvent;
+use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::{StopReason, SubtaskId};
 use std::collections::BTreeSet;
-
-pub(crate) fn set_node_down(tables: &Tables, node: NodeId, reason: String) -> Vec<Request> {
-    let mut requests = vec![Request::DrainNode { node, reason }];
-    if tables.durable.nodes.contains_key(&node) && !tables.durable.control.down.contains(&node) {
-        requests.push(Request::RecordControl(ControlRecord::NodeDown { node }));
-    }
-    requests
-}
 
 pub(super) fn has_jobs_on_down_nodes(tables: &Tables) -> bool {
     for node in &tables.durable.control.down {
@@ -29,44 +21,6 @@ pub(super) fn has_jobs_on_down_nodes(tables: &Tables) -> bool {
         }
     }
     false
-}
-
-/// Stops what a job runs on nodes that are down, also if a node has reported it only after a restart of the scheduler.
-pub(super) fn stop_job_on_down_nodes(
-    tables: &mut Tables,
-    id: JobId,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if tables.is_being_stopped(id) || tables.jobs.is_unreconciled(id) {
-        return requests;
-    }
-    let mut subtasks = Vec::new();
-    for (target, nodes) in victims::possible_victims_of_job(tables, id) {
-        let Some(node) = nodes.intersection(&tables.durable.control.down).next().copied() else {
-            continue;
-        };
-        match target.subtask {
-            _ if outlives_node(tables, target, node) => {
-                requests.extend(stop_steps_on_down_node(tables, target, node))
-            }
-            Some(subtask) => subtasks.push((subtask, node)),
-            None => requests.push(stop_job_of_down_node(tables, id, node)),
-        }
-    }
-    requests.extend(stop_subtasks_of_down_node(tables, id, subtasks, out));
-    requests
-}
-
-fn stop_job_of_down_node(tables: &mut Tables, id: JobId, node: NodeId) -> Request {
-    let is_interactive = tables.job_kind(id) == Some(JobKind::Interactive);
-    if !is_interactive && !tables.is_rerun_forbidden(id) {
-        return Request::RequeueJob(id);
-    }
-    let live = &mut tables.jobs[id].live;
-    live.faults_mut().is_node_down = true;
-    let why = format!("an operator has set {} down, and the job cannot run again", tables.node_name(node));
-    Request::StopJob { job: id, reason: StopReason::Error, why }
 }
 
 /// Whether this is a script or task with `--no-kill` that runs on a node which is not down.
@@ -111,50 +65,104 @@ pub(super) fn drop_down_nodes_of_scripts(tables: &mut Tables, out: &mut Vec<Clus
     }
 }
 
-fn stop_steps_on_down_node(tables: &Tables, target: Target, node: NodeId) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let steps: BTreeSet<JobId> = tables.jobs_inside(target).into_iter().collect();
-    for step in steps {
-        if tables.cores_on(step, node) > 0 && !tables.is_being_stopped(step) {
-            let why = format!("an operator has set {} down", tables.node_name(node));
-            requests.push(Request::StopJob { job: step, reason: StopReason::Error, why });
-        }
-    }
-    requests
-}
-
-/// Each subtask comes with its node that is down.
-fn stop_subtasks_of_down_node(
-    tables: &mut Tables,
-    id: JobId,
-    subtasks: Vec<(SubtaskId, NodeId)>,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Some(job) = tables.decoded_job(id) else { return Vec::new() };
-    let mut victims = Vec::new();
-    for (subtask, node) in subtasks {
-        if let Some(running) = job.running(subtask)
-            && job.can_requeue(subtask)
-            && !job.is_requeued(subtask, running.attempt)
-            && !tables.has_lost_step(id, subtask, running.attempt)
+impl Cluster {
+    pub(crate) fn set_node_down(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        reason: String,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.on_drain(now, node, true, reason, out);
+        if self.tables.durable.nodes.contains_key(&node) && !self.tables.durable.control.down.contains(&node)
         {
-            victims.push((subtask, running.attempt, node));
+            self.tables.record_control(ControlRecord::NodeDown { node }, out);
         }
     }
-    if victims.is_empty() {
-        return Vec::new();
-    }
-    if tables.is_rerun_forbidden(id) && tables.is_script(id) {
-        // A task that has lost a node is stopped, and ends as node-failed.
-        for (subtask, attempt, node) in victims {
-            tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+
+    /// Stops what a job runs on nodes that are down, also if a node has reported it only after a restart of the scheduler.
+    pub(crate) fn stop_job_on_down_nodes(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        if self.tables.is_being_stopped(id) || self.tables.jobs.is_unreconciled(id) {
+            return;
         }
-        return step_failure::stop_interrupted_runs(tables, id);
+        let mut subtasks = Vec::new();
+        for (target, nodes) in victims::possible_victims_of_job(&self.tables, id) {
+            let Some(node) = nodes.intersection(&self.tables.durable.control.down).next().copied() else {
+                continue;
+            };
+            match target.subtask {
+                _ if outlives_node(&self.tables, target, node) => {
+                    self.stop_steps_on_down_node(now, target, node, out)
+                }
+                Some(subtask) => subtasks.push((subtask, node)),
+                None => self.stop_job_of_down_node(now, id, node, out),
+            }
+        }
+        self.stop_subtasks_of_down_node(now, id, subtasks, out);
     }
-    let subtasks = victims.into_iter().map(|(subtask, ..)| subtask).collect();
-    if tables.is_rerun_forbidden(id) {
-        stop_notes::cancel_tasks(tables, id, subtasks, out)
-    } else {
-        vec![Request::step(id, [JobEvent::Requeue { subtasks }])]
+
+    fn stop_job_of_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+        let is_interactive = self.tables.job_kind(id) == Some(JobKind::Interactive);
+        if !is_interactive && !self.tables.is_rerun_forbidden(id) {
+            return self.requeue_job(now, id, out);
+        }
+        let live = &mut self.tables.jobs[id].live;
+        live.faults_mut().is_node_down = true;
+        let why =
+            format!("an operator has set {} down, and the job cannot run again", self.tables.node_name(node));
+        self.stop_job(now, id, StopReason::Error, why, out);
+    }
+
+    fn stop_steps_on_down_node(
+        &mut self,
+        now: Tick,
+        target: Target,
+        node: NodeId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let steps: BTreeSet<JobId> = self.tables.jobs_inside(target).into_iter().collect();
+        for step in steps {
+            if self.tables.cores_on(step, node) > 0 && !self.tables.is_being_stopped(step) {
+                let why = format!("an operator has set {} down", self.tables.node_name(node));
+                self.stop_job(now, step, StopReason::Error, why, out);
+            }
+        }
+    }
+
+    /// Each subtask comes with its node that is down.
+    fn stop_subtasks_of_down_node(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtasks: Vec<(SubtaskId, NodeId)>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(job) = self.tables.decoded_job(id) else { return };
+        let mut victims = Vec::new();
+        for (subtask, node) in subtasks {
+            if let Some(running) = job.running(subtask)
+                && job.can_requeue(subtask)
+                && !job.is_requeued(subtask, running.attempt)
+                && !self.tables.has_lost_step(id, subtask, running.attempt)
+            {
+                victims.push((subtask, running.attempt, node));
+            }
+        }
+        if victims.is_empty() {
+            return;
+        }
+        if self.tables.is_rerun_forbidden(id) && self.tables.is_script(id) {
+            // A task that has lost a node is stopped, and ends as node-failed.
+            for (subtask, attempt, node) in victims {
+                self.tables.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+            }
+            return self.stop_interrupted_runs(now, id, out);
+        }
+        let subtasks = victims.into_iter().map(|(subtask, ..)| subtask).collect();
+        if self.tables.is_rerun_forbidden(id) {
+            self.cancel_tasks(now, id, subtasks, out)
+        } else {
+            self.step_job(now, id, JobEvent::Requeue { subtasks }, out)
+        }
     }
 }

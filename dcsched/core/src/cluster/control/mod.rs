@@ -139,36 +139,29 @@ impl Cluster {
             }
             ControlEvent::SetNodesDown { nodes, reason } => {
                 for node in nodes {
-                    let requests = down::set_node_down(&self.tables, node, reason.clone());
-                    self.perform(now, requests, out);
+                    self.set_node_down(now, node, reason.clone(), out);
                 }
             }
             ControlEvent::Reboot { nodes, options } => {
-                let requests = reboot::order_reboots(&self.tables, &nodes, &options);
-                self.perform(now, requests, out);
+                self.order_reboots(now, &nodes, &options, out);
             }
             ControlEvent::CancelReboot { nodes } => {
                 for node in nodes {
-                    let request = self.reboot_timers.cancel_reboot(&self.tables, node);
-                    self.perform(now, request, out);
+                    self.cancel_reboot(now, node, out);
                 }
             }
             ControlEvent::RebootFailed { node, reason } => {
-                let requests = self.reboot_timers.fail_reboot(&self.tables, node, &reason);
-                self.perform(now, requests, out);
+                self.fail_reboot(now, node, &reason, out);
             }
             ControlEvent::Suspend { job, is_suspended } => {
-                let requests = suspend::on_suspend(&mut self.tables, now, job, is_suspended, out);
-                self.perform(now, requests, out);
+                self.on_suspend(now, job, is_suspended, out);
             }
             ControlEvent::SuspendTasks { job, tasks, is_suspended } => {
-                let requests = tasks::on_suspend_tasks(&mut self.tables, now, job, &tasks, is_suspended, out);
-                self.perform(now, requests, out);
+                self.on_suspend_tasks(now, job, &tasks, is_suspended, out);
             }
             ControlEvent::SetPower { nodes, is_on } => {
                 for node in nodes {
-                    let requests = self.power.on_power_order(&self.tables, node, is_on);
-                    self.perform(now, requests, out);
+                    self.on_power_order(now, node, is_on, out);
                 }
             }
         }
@@ -191,23 +184,18 @@ impl Cluster {
         if now >= self.next_node_check && self.node_check_due().is_some() {
             self.next_node_check = now.saturating_add(NODE_CHECK_INTERVAL_NS);
             for id in self.tables.jobs_on(self.tables.durable.control.down.iter()) {
-                let requests = down::stop_job_on_down_nodes(&mut self.tables, id, out);
-                self.perform(now, requests, out);
+                self.stop_job_on_down_nodes(now, id, out);
             }
             for node in self.tables.durable.control.reboots.keys().copied().collect::<Vec<_>>() {
-                let requests = self.reboot_timers.advance_reboot(&self.tables, now, node);
-                self.perform(now, requests, out);
+                self.advance_reboot(now, node, out);
             }
-            let staying_work = |node| self.moves.work_that_cannot_move(&self.tables, node);
-            let requests = self.reboot_timers.drain_next_nodes(&self.tables, staying_work);
-            self.perform(now, requests, out);
+
+            self.drain_next_nodes(now, out);
             if self.power.has_providers() {
                 let planned = self.power.plan_nodes_for_waiting_jobs(&self.tables, now);
                 let wanted: BTreeSet<NodeId> = planned.values().flatten().copied().collect();
                 for node in self.power.nodes_with_providers(&self.tables) {
-                    let requests =
-                        self.power.advance_node_power(&self.tables, now, node, wanted.contains(&node));
-                    self.perform(now, requests, out);
+                    self.advance_node_power(now, node, wanted.contains(&node), out);
                 }
                 self.power.set_awaited_nodes(&self.tables, planned);
             }

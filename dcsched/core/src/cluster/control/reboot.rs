@@ -1,10 +1,11 @@
 //! `dcctl reboot`: a few nodes at a time are drained, and rebooted once they are empty.
 
+use crate::cluster::Cluster;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::query::status::display_duration;
-use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, Effects, NodeId, Tables};
 use dc_model::Tick;
+use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::control::{
     NodeReboot, PowerState, RebootMode, RebootNextState, RebootOptions, RebootStage,
 };
@@ -31,154 +32,6 @@ struct UnsentOrder {
 }
 
 impl RebootTimers {
-    pub(super) fn cancel_reboot(&mut self, tables: &Tables, node: NodeId) -> Option<Request> {
-        if tables.durable.control.is_rebooting(node) {
-            return None;
-        }
-        self.set_reboot_stage(tables, node, None)
-    }
-
-    /// Returns `None` if the node has no reboot.
-    fn set_reboot_stage(
-        &mut self,
-        tables: &Tables,
-        node: NodeId,
-        stage: Option<RebootStage>,
-    ) -> Option<Request> {
-        let options = tables.durable.control.reboots.get(&node)?.options.clone();
-        let reboot = stage.map(|stage| NodeReboot { stage, options });
-        self.since.remove(&node);
-        Some(Request::SetReboot { node, reboot })
-    }
-
-    pub(super) fn fail_reboot(&mut self, tables: &Tables, node: NodeId, reason: &str) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let Some(RebootStage::Rebooting(boot)) = tables.reboot_stage(node) else { return requests };
-        let record = &tables.durable.nodes[&node];
-        let may_set_reason = match &record.drain_reason {
-            Some(earlier) => earlier.starts_with(FAILURE_PREFIX),
-            None => true,
-        };
-        if may_set_reason {
-            requests.push(Request::DrainNode { node, reason: format!("{FAILURE_PREFIX}{reason}") });
-        }
-        requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Failed(boot))));
-        requests
-    }
-
-    /// Moves a node's reboot to its next stage, if that is due.
-    pub(super) fn advance_reboot(&mut self, tables: &Tables, now: Tick, node: NodeId) -> Vec<Request> {
-        let Some(stage) = tables.reboot_stage(node) else { return Vec::new() };
-        let boot = boot_of_ready_node(tables, node);
-        let power = tables.durable.control.power_of(node);
-        match stage {
-            RebootStage::Rebooting(old) | RebootStage::Failed(old) if boot.is_some() && boot != Some(old) => {
-                self.finish_reboot(tables, node)
-            }
-            // The node boots when it is next started.
-            RebootStage::Queued if matches!(power, PowerState::Off | PowerState::Starting) => {
-                self.finish_reboot(tables, node)
-            }
-            RebootStage::Queued | RebootStage::Failed(_) => Vec::new(),
-            RebootStage::Draining => {
-                let record = &tables.durable.nodes[&node];
-                if record.is_up {
-                    self.reboot_if_empty(tables, now, node, boot)
-                } else {
-                    Vec::from_iter(self.set_reboot_stage(tables, node, Some(RebootStage::Queued)))
-                }
-            }
-            RebootStage::Rebooting(_) => {
-                let since = *self.since.entry(node).or_insert(now);
-                let timeout_ns = tables.config.reboot_timeout_ns;
-                if now.saturating_sub(since) < timeout_ns {
-                    return Vec::new();
-                }
-                let timeout = display_duration(timeout_ns);
-                let why = format!("no new boot within {timeout} (reboot_timeout in dc.toml)");
-                self.fail_reboot(tables, node, &why)
-            }
-        }
-    }
-
-    fn finish_reboot(&mut self, tables: &Tables, node: NodeId) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let Some(reboot) = tables.durable.control.reboots.get(&node) else { return requests };
-        let record = &tables.durable.nodes[&node];
-        let RebootOptions { next_state, reason, .. } = reboot.options.clone();
-        if next_state == RebootNextState::Down {
-            let reason = if reason.is_empty() { "rebooted".to_owned() } else { reason };
-            requests.push(Request::SetNodeDown { node, reason });
-        } else if let Some(drained_for) = &record.drain_reason
-            && (next_state == RebootNextState::Resume || drained_for.starts_with(FAILURE_PREFIX))
-        {
-            requests.push(Request::ResumeNode(node));
-            // The resume itself ends a failed reboot.
-            if matches!(reboot.stage, RebootStage::Failed(_)) {
-                return requests;
-            }
-        }
-        requests.extend(self.set_reboot_stage(tables, node, None));
-        requests
-    }
-
-    fn reboot_if_empty(
-        &mut self,
-        tables: &Tables,
-        now: Tick,
-        node: NodeId,
-        boot: Option<[u8; 16]>,
-    ) -> Vec<Request> {
-        let mut requests = Vec::new();
-        let boot = match boot {
-            Some(boot) if tables.is_node_empty(node) && tables.nodes.have_all_reported() => boot,
-            _ => {
-                self.since.remove(&node);
-                return requests;
-            }
-        };
-        let since = *self.since.entry(node).or_insert(now);
-        if now.saturating_sub(since) >= EMPTY_NS_MIN && !is_last_node_up(tables, node) {
-            requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Rebooting(boot))));
-            self.since.insert(node, now);
-            requests.push(Request::SendReboot(node));
-        }
-        requests
-    }
-
-    /// Gives the free turns to the queued nodes that will be empty soonest.
-    pub(super) fn drain_next_nodes(
-        &mut self,
-        tables: &Tables,
-        staying_work: impl Fn(NodeId) -> usize,
-    ) -> Vec<Request> {
-        let control = &tables.durable.control;
-        let mut taken =
-            control.reboots.values().filter(|reboot| reboot.stage != RebootStage::Queued).count() as u32;
-        let mut queued = Vec::new();
-        for (&node, reboot) in &control.reboots {
-            let is_next = reboot.stage == RebootStage::Queued
-                && taken < reboot.options.at_once
-                && tables.is_node_ready(node)
-                && control.power_of(node) == PowerState::On
-                && (reboot.options.mode != RebootMode::WhenIdle || tables.is_node_empty(node));
-            if is_next {
-                let live = &tables.nodes[node];
-                let used_cores = live.cores.core_count() - live.cores.free_count();
-                queued.push((staying_work(node), used_cores, node, reboot.options.at_once));
-            }
-        }
-        queued.sort_unstable();
-        let mut requests = Vec::new();
-        for (.., node, at_once) in queued {
-            if taken < at_once {
-                taken += 1;
-                requests.extend(self.set_reboot_stage(tables, node, Some(RebootStage::Draining)));
-            }
-        }
-        requests
-    }
-
     /// Sends a node its order once the journal is durable.
     pub(crate) fn queue_reboot_order(&mut self, tables: &Tables, node: NodeId) {
         self.unsent.insert(node, UnsentOrder { seq: tables.journal.seq(), is_repeated: false });
@@ -217,23 +70,6 @@ impl Tables {
         let Some(reboot) = self.durable.control.reboots.get(&node) else { return false };
         reboot.stage == RebootStage::Draining && reboot.options.mode == RebootMode::Move
     }
-}
-
-pub(super) fn order_reboots(tables: &Tables, nodes: &[NodeId], options: &RebootOptions) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let at_once = options.turns_for(nodes.len() as u32);
-    for &node in nodes {
-        if !tables.durable.nodes.contains_key(&node) {
-            continue;
-        }
-        let stage = match tables.durable.control.reboot_stage(node) {
-            Some(stage @ (RebootStage::Draining | RebootStage::Rebooting(_))) => stage,
-            _ => RebootStage::Queued,
-        };
-        let reboot = NodeReboot { stage, options: RebootOptions { at_once, ..options.clone() } };
-        requests.push(Request::SetReboot { node, reboot: Some(reboot) });
-    }
-    requests
 }
 
 /// The boot ID of a node that is connected, and has listed what it runs.
@@ -278,4 +114,193 @@ pub(super) fn reboot_text(tables: &Tables, node: NodeId) -> Option<String> {
         RebootStage::Failed(_) => "its reboot has failed".to_owned(),
     };
     Some(if options.reason.is_empty() { text } else { format!("{text}: {}", options.reason) })
+}
+
+impl Cluster {
+    pub(crate) fn cancel_reboot(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        if self.tables.durable.control.is_rebooting(node) {
+            return;
+        }
+        self.set_reboot_stage(now, node, None, out);
+    }
+
+    /// Returns `None` if the node has no reboot.
+    fn set_reboot_stage(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        stage: Option<RebootStage>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(earlier) = self.tables.durable.control.reboots.get(&node) else { return };
+        let options = earlier.options.clone();
+        let reboot = stage.map(|stage| NodeReboot { stage, options });
+        self.reboot_timers.since.remove(&node);
+        self.set_reboot(now, node, reboot, out);
+    }
+
+    pub(crate) fn fail_reboot(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        reason: &str,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(RebootStage::Rebooting(boot)) = self.tables.reboot_stage(node) else { return };
+        let record = &self.tables.durable.nodes[&node];
+        let may_set_reason = match &record.drain_reason {
+            Some(earlier) => earlier.starts_with(FAILURE_PREFIX),
+            None => true,
+        };
+        if may_set_reason {
+            self.on_drain(now, node, true, format!("{FAILURE_PREFIX}{reason}"), out);
+        }
+        self.set_reboot_stage(now, node, Some(RebootStage::Failed(boot)), out);
+    }
+
+    /// Moves a node's reboot to its next stage, if that is due.
+    pub(crate) fn advance_reboot(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        let Some(stage) = self.tables.reboot_stage(node) else { return };
+        let boot = boot_of_ready_node(&self.tables, node);
+        let power = self.tables.durable.control.power_of(node);
+        match stage {
+            RebootStage::Rebooting(old) | RebootStage::Failed(old) if boot.is_some() && boot != Some(old) => {
+                self.finish_reboot(now, node, out)
+            }
+            // The node boots when it is next started.
+            RebootStage::Queued if matches!(power, PowerState::Off | PowerState::Starting) => {
+                self.finish_reboot(now, node, out)
+            }
+            RebootStage::Queued | RebootStage::Failed(_) => {}
+            RebootStage::Draining => {
+                let record = &self.tables.durable.nodes[&node];
+                if record.is_up {
+                    self.reboot_if_empty(now, node, boot, out)
+                } else {
+                    self.set_reboot_stage(now, node, Some(RebootStage::Queued), out)
+                }
+            }
+            RebootStage::Rebooting(_) => {
+                let since = *self.reboot_timers.since.entry(node).or_insert(now);
+                let timeout_ns = self.tables.config.reboot_timeout_ns;
+                if now.saturating_sub(since) < timeout_ns {
+                    return;
+                }
+                let timeout = display_duration(timeout_ns);
+                let why = format!("no new boot within {timeout} (reboot_timeout in dc.toml)");
+                self.fail_reboot(now, node, &why, out)
+            }
+        }
+    }
+
+    fn finish_reboot(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        let Some(reboot) = self.tables.durable.control.reboots.get(&node) else { return };
+        let record = &self.tables.durable.nodes[&node];
+        let has_failed = matches!(reboot.stage, RebootStage::Failed(_));
+        let RebootOptions { next_state, reason, .. } = reboot.options.clone();
+        if next_state == RebootNextState::Down {
+            let reason = if reason.is_empty() { "rebooted".to_owned() } else { reason };
+            self.set_node_down(now, node, reason, out);
+        } else if let Some(drained_for) = &record.drain_reason
+            && (next_state == RebootNextState::Resume || drained_for.starts_with(FAILURE_PREFIX))
+        {
+            self.on_drain(now, node, false, String::new(), out);
+            // The resume itself ends a failed reboot.
+            if has_failed {
+                return;
+            }
+        }
+        self.set_reboot_stage(now, node, None, out);
+    }
+
+    fn reboot_if_empty(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        boot: Option<[u8; 16]>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let boot = match boot {
+            Some(boot) if self.tables.is_node_empty(node) && self.tables.nodes.have_all_reported() => boot,
+            _ => {
+                self.reboot_timers.since.remove(&node);
+                return;
+            }
+        };
+        let since = *self.reboot_timers.since.entry(node).or_insert(now);
+        if now.saturating_sub(since) >= EMPTY_NS_MIN && !is_last_node_up(&self.tables, node) {
+            self.set_reboot_stage(now, node, Some(RebootStage::Rebooting(boot)), out);
+            self.reboot_timers.since.insert(node, now);
+            self.reboot_timers.queue_reboot_order(&self.tables, node);
+            self.tables.journal.request_sync(out);
+        }
+    }
+
+    /// Gives the free turns to the queued nodes that will be empty soonest.
+    pub(crate) fn drain_next_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let control = &self.tables.durable.control;
+        let mut taken =
+            control.reboots.values().filter(|reboot| reboot.stage != RebootStage::Queued).count() as u32;
+        let mut queued = Vec::new();
+        for (&node, reboot) in &control.reboots {
+            let is_next = reboot.stage == RebootStage::Queued
+                && taken < reboot.options.at_once
+                && self.tables.is_node_ready(node)
+                && control.power_of(node) == PowerState::On
+                && (reboot.options.mode != RebootMode::WhenIdle || self.tables.is_node_empty(node));
+            if is_next {
+                let live = &self.tables.nodes[node];
+                let used_cores = live.cores.core_count() - live.cores.free_count();
+                queued.push((
+                    self.moves.work_that_cannot_move(&self.tables, node),
+                    used_cores,
+                    node,
+                    reboot.options.at_once,
+                ));
+            }
+        }
+        queued.sort_unstable();
+        for (.., node, at_once) in queued {
+            if taken < at_once {
+                taken += 1;
+                self.set_reboot_stage(now, node, Some(RebootStage::Draining), out);
+            }
+        }
+    }
+
+    pub(crate) fn order_reboots(
+        &mut self,
+        now: Tick,
+        nodes: &[NodeId],
+        options: &RebootOptions,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let at_once = options.turns_for(nodes.len() as u32);
+        for &node in nodes {
+            if !self.tables.durable.nodes.contains_key(&node) {
+                continue;
+            }
+            let stage = match self.tables.durable.control.reboot_stage(node) {
+                Some(stage @ (RebootStage::Draining | RebootStage::Rebooting(_))) => stage,
+                _ => RebootStage::Queued,
+            };
+            let reboot = NodeReboot { stage, options: RebootOptions { at_once, ..options.clone() } };
+            self.set_reboot(now, node, Some(reboot), out);
+        }
+    }
+
+    pub(crate) fn set_reboot(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        reboot: Option<NodeReboot>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.tables.record_control(ControlRecord::Reboot { node, reboot }, out);
+        if self.tables.is_emptied_for_reboot(node) {
+            self.moves.add(node);
+            self.tables.pass.request_pass();
+        }
+        self.update_node(now, node, out);
+    }
 }

@@ -2,7 +2,6 @@
 
 use super::tasks;
 use crate::cluster::moves::gaps;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Refusal, Tables, Target};
 use dc_model::Tick;
 use dc_model::cluster::control::ControlRecord;
@@ -51,28 +50,6 @@ impl Tables {
     }
 }
 
-pub(super) fn on_suspend(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    is_suspended: bool,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if is_suspended {
-        if tables.is_suspended(id) || tables.check_suspension(id, true).is_err() {
-            return requests;
-        }
-        suspend_job(tables, now, id, out);
-    } else {
-        requests.push(Request::EndSuspension(Target::whole(id)));
-    }
-    for job in tables.jobs_suspended_with(id) {
-        requests.push(Request::RefreshJob(job));
-    }
-    requests
-}
-
 pub(super) fn suspend_job(tables: &mut Tables, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
     tables.record_control(ControlRecord::Suspended { job: id, since: Some(now) }, out);
     order_suspension(tables, id, true, out);
@@ -105,6 +82,27 @@ pub(crate) fn repeat_suspension(tables: &Tables, node: NodeId, id: JobId, out: &
 }
 
 impl Cluster {
+    pub(crate) fn on_suspend(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        is_suspended: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let jobs = self.tables.jobs_suspended_with(id);
+        if is_suspended {
+            if self.tables.is_suspended(id) || self.tables.check_suspension(id, true).is_err() {
+                return;
+            }
+            suspend_job(&mut self.tables, now, id, out);
+        } else {
+            self.end_suspension(now, Target::whole(id), out);
+        }
+        for job in jobs {
+            self.refresh_job_rules(now, job, out);
+        }
+    }
+
     /// Lets the processes of a job or task continue, also in order to stop them. The caller steps the job.
     pub(crate) fn end_suspension(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
         let id = key.job;

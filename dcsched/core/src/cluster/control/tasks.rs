@@ -1,10 +1,10 @@
 //! Single tasks of an array: their own time limits, and their suspension. A task's starter enforces both.
 
 use super::suspend;
+use crate::cluster::Cluster;
 use crate::cluster::priority::charge::UsageRates;
 use crate::cluster::priority::limits::ChargedLoad;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, Refusal, Tables, Target};
 use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::cluster::ResourceRequest;
@@ -232,62 +232,6 @@ pub(crate) fn on_task_record(tables: &mut Tables, id: JobId, record: &Record, ou
     }
 }
 
-pub(super) fn on_suspend_tasks(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    tasks: &Array,
-    is_suspended: bool,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Ok(named) = tables.check_task_suspension(id, tasks) else { return Vec::new() };
-    match (is_suspended, tables.is_suspended(id)) {
-        (true, true) => Vec::new(),
-        (true, false) => suspend_tasks(tables, now, id, named, out),
-        (false, false) => {
-            named.into_iter().map(|subtask| Request::EndSuspension(Target::subtask(id, subtask))).collect()
-        }
-        (false, true) => continue_tasks_of_suspended_array(tables, now, id, &named, out),
-    }
-}
-
-/// Continues these tasks, which are sorted. The others stay suspended, each by itself.
-pub(crate) fn continue_tasks_of_suspended_array(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    named: &[SubtaskId],
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Some(array) = tables.decoded_array(id) else { return Vec::new() };
-    let mut others = tables.running_tasks(id, array);
-    others.retain(|subtask| named.binary_search(subtask).is_err());
-    let mut requests = suspend::on_suspend(tables, now, id, false, out);
-    requests.push(Request::SuspendTasks { job: id, subtasks: others });
-    requests
-}
-
-/// Suspends running tasks, and the steps and other jobs in them.
-pub(crate) fn suspend_tasks(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    mut subtasks: Vec<SubtaskId>,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    subtasks.retain(|subtask| tables.task_suspended_since(id, *subtask).is_none());
-    let mut inner = Vec::new();
-    for &subtask in &subtasks {
-        inner.extend(tables.jobs_inside(Target::subtask(id, subtask)));
-    }
-    change_tasks(tables, id, subtasks, TaskChange::Suspended { since: now }, out);
-    inner.retain(|job| !tables.is_being_stopped(*job));
-    for &job in &inner {
-        suspend::suspend_job(tables, now, job, out);
-    }
-    inner.into_iter().map(Request::RefreshJob).collect()
-}
-
 /// Journals that a suspended task continues, and refunds its pause. The time for which its whole array was suspended
 /// is credited to the array.
 pub(super) fn continue_task(
@@ -304,4 +248,65 @@ pub(super) fn continue_task(
     let Some(held) = meter.of_subtask(subtask) else { return };
     let rates = UsageRates::new(held, meter.weights, tables.queue_index.policy());
     tables.effects(out).refund_usage(id, ChargedLoad { cores: held.cores, rates }, since..until);
+}
+
+impl Cluster {
+    pub(crate) fn on_suspend_tasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        tasks: &Array,
+        is_suspended: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Ok(named) = self.tables.check_task_suspension(id, tasks) else { return };
+        match (is_suspended, self.tables.is_suspended(id)) {
+            (true, true) => {}
+            (true, false) => self.suspend_tasks(now, id, named, out),
+            (false, false) => {
+                for subtask in named {
+                    self.end_suspension(now, Target::subtask(id, subtask), out);
+                }
+            }
+            (false, true) => self.continue_tasks_of_suspended_array(now, id, &named, out),
+        }
+    }
+
+    /// Continues these tasks, which are sorted. The others stay suspended, each by itself.
+    pub(crate) fn continue_tasks_of_suspended_array(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        named: &[SubtaskId],
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(array) = self.tables.decoded_array(id) else { return };
+        let mut others = self.tables.running_tasks(id, array);
+        others.retain(|subtask| named.binary_search(subtask).is_err());
+        self.on_suspend(now, id, false, out);
+        self.suspend_tasks(now, id, others, out);
+    }
+
+    /// Suspends running tasks, and the steps and other jobs in them.
+    pub(crate) fn suspend_tasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        mut subtasks: Vec<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        subtasks.retain(|subtask| self.tables.task_suspended_since(id, *subtask).is_none());
+        let mut inner = Vec::new();
+        for &subtask in &subtasks {
+            inner.extend(self.tables.jobs_inside(Target::subtask(id, subtask)));
+        }
+        change_tasks(&mut self.tables, id, subtasks, TaskChange::Suspended { since: now }, out);
+        inner.retain(|job| !self.tables.is_being_stopped(*job));
+        for &job in &inner {
+            suspend::suspend_job(&mut self.tables, now, job, out);
+        }
+        for job in inner {
+            self.refresh_job_rules(now, job, out);
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Passes events to a job and applies its actions: decisions go to the journal, launches to nodes, released cores to
 //! other jobs.
 
-use super::{ended, gather, resume, script, step, step_failure};
+use super::{ended, resume, script, step, step_failure};
 use crate::cluster::allocations::task_allocations;
 use crate::cluster::control::tasks;
 use crate::cluster::nodes::outage;
@@ -199,8 +199,7 @@ impl Cluster {
                     _ => {}
                 }
                 self.dependencies.on_task_record(&mut self.tables, now, id, &record);
-                let requests = step::stop_steps_of_task(&mut self.tables, id, &record);
-                self.perform(now, requests, out);
+                self.stop_steps_of_task(now, id, &record, out);
                 tasks::on_task_record(&mut self.tables, id, &record, out);
                 self.tables.jobs.track_attempt(now, id, &record);
                 self.tables.journal.append(ClusterRecord::Job { job: id, record }, job_seq, out);
@@ -274,8 +273,7 @@ impl Cluster {
             }
             JobAction::Finish { status } => {
                 ended::finish_job(&mut self.tables, now, id, status, out);
-                let request = gather::end_gather(&mut self.tables, id);
-                self.perform(now, request, out);
+                self.end_gather(now, id, out);
                 self.leave_allocation(now, id, out);
                 self.dependencies.notify_dependents_of_end(&self.tables, id);
                 self.tables.pass.request_pass();

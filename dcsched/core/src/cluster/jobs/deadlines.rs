@@ -1,10 +1,11 @@
 //! A job's deadlines: its time limit, the time by which a client must follow it, and its next look for overdue blocks.
 
+use crate::cluster::Cluster;
+use crate::cluster::ClusterAction;
 use crate::cluster::Target;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{JobId, JobKind, Tables};
 use dc_job::job::JobPhase;
@@ -85,34 +86,6 @@ pub(crate) fn wait_for_stopped_clients(tables: &mut Tables, stopped: Target) {
     }
 }
 
-/// Stops a job at its time limit. While its run time is uncertain, the limit is checked again later.
-pub(crate) fn on_time_limit_deadline(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    is_uncertain: bool,
-) -> Option<Request> {
-    let due = tables.jobs.live(id)?.time_limit_deadline?;
-    if due > now {
-        return None;
-    }
-    if is_uncertain {
-        tables.update_job_deadline(id, |live| live.time_limit_deadline = Some(now + TIME_LIMIT_DEFERRAL_NS));
-        return None;
-    }
-    tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
-    let view = tables.view_of(id);
-    // A job that only waits for its user to come and merge holds no cores.
-    let awaits_merge = view.subscriber_count() == 0 && view.phase() == JobPhase::Merging;
-    // The job that merges on a node has a time limit of its own.
-    let merges_on_node = view.waits_for_merge()
-        && matches!(view.job(), Some(job) if !job.spec().options.merge_command.is_empty());
-    if awaits_merge || merges_on_node || tables.continues_after_gap(Target::whole(id)) {
-        return None;
-    }
-    Some(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: String::new() })
-}
-
 /// Clears the deadline of a job's look for overdue blocks if that has come, and returns whether it has.
 pub(crate) fn take_due_block_check(tables: &mut Tables, now: Tick, id: JobId) -> bool {
     let Some(live) = tables.jobs.live(id) else { return false };
@@ -123,28 +96,6 @@ pub(crate) fn take_due_block_check(tables: &mut Tables, now: Tick, id: JobId) ->
     is_due
 }
 
-/// Stops a job whose client has been gone for too long.
-pub(crate) fn on_orphan_deadline(tables: &mut Tables, now: Tick, id: JobId) -> Option<Request> {
-    let due = tables.jobs.live(id)?.orphan_deadline?;
-    if due > now {
-        return None;
-    }
-    let lost_ns = tables.config.client_lost_ns;
-    if may_client_be_cut_off(tables, now, id) {
-        let later = now + lost_ns.max(TIME_LIMIT_DEFERRAL_NS);
-        tables.update_job_deadline(id, |live| live.orphan_deadline = Some(later));
-        return None;
-    }
-    tables.update_job_deadline(id, |live| live.orphan_deadline = None);
-    // The placeholder of an interactive job ignores SIGHUP.
-    let is_interactive = tables.is_client_absent(id);
-    let reason = if is_interactive { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGHUP };
-    let command = if is_interactive { "srun or salloc" } else { "dcrun" };
-    let lost_s = lost_ns / SECOND_NS;
-    let why = format!("no {command} has followed it for {lost_s} s (client_lost in dc.toml)");
-    Some(Request::StopJob { job: id, reason, why })
-}
-
 fn may_client_be_cut_off(tables: &Tables, now: Tick, id: JobId) -> bool {
     if tables.is_scheduler_isolated(now) {
         return true;
@@ -152,4 +103,57 @@ fn may_client_be_cut_off(tables: &Tables, now: Tick, id: JobId) -> bool {
     // A step's dcrun is paused with its script.
     let Some(script) = tables.allocation_of(id) else { return false };
     script != id && (tables.may_be_paused(now, script) || tables.is_suspended(id))
+}
+
+impl Cluster {
+    /// Stops a job at its time limit. While its run time is uncertain, the limit is checked again later.
+    pub(crate) fn on_time_limit_deadline(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        is_uncertain: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if self.tables.jobs.live(id).and_then(|live| live.time_limit_deadline).is_none_or(|due| due > now) {
+            return;
+        }
+        if is_uncertain {
+            self.tables.update_job_deadline(id, |live| {
+                live.time_limit_deadline = Some(now + TIME_LIMIT_DEFERRAL_NS)
+            });
+            return;
+        }
+        self.tables.update_job_deadline(id, |live| live.time_limit_deadline = None);
+        let view = self.tables.view_of(id);
+        // A job that only waits for its user to come and merge holds no cores.
+        let awaits_merge = view.subscriber_count() == 0 && view.phase() == JobPhase::Merging;
+        // The job that merges on a node has a time limit of its own.
+        let merges_on_node = view.waits_for_merge()
+            && matches!(view.job(), Some(job) if !job.spec().options.merge_command.is_empty());
+        if awaits_merge || merges_on_node || self.tables.continues_after_gap(Target::whole(id)) {
+            return;
+        }
+        self.stop_job(now, id, StopReason::TimeLimit, String::new(), out);
+    }
+
+    /// Stops a job whose client has been gone for too long.
+    pub(crate) fn on_orphan_deadline(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        if self.tables.jobs.live(id).and_then(|live| live.orphan_deadline).is_none_or(|due| due > now) {
+            return;
+        }
+        let lost_ns = self.tables.config.client_lost_ns;
+        if may_client_be_cut_off(&self.tables, now, id) {
+            let later = now + lost_ns.max(TIME_LIMIT_DEFERRAL_NS);
+            self.tables.update_job_deadline(id, |live| live.orphan_deadline = Some(later));
+            return;
+        }
+        self.tables.update_job_deadline(id, |live| live.orphan_deadline = None);
+        // The placeholder of an interactive job ignores SIGHUP.
+        let is_interactive = self.tables.is_client_absent(id);
+        let reason = if is_interactive { STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGHUP };
+        let command = if is_interactive { "srun or salloc" } else { "dcrun" };
+        let lost_s = lost_ns / SECOND_NS;
+        let why = format!("no {command} has followed it for {lost_s} s (client_lost in dc.toml)");
+        self.stop_job(now, id, reason, why, out);
+    }
 }

@@ -2,10 +2,11 @@
 //! own: it may stay as long as its job has cores on all its nodes, and keeps no other job from them.
 
 use super::gather::SWITCHED_OFF;
+use crate::cluster::Cluster;
+use crate::cluster::ClusterAction;
 use crate::cluster::allocations::PoolCopy;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::{JobId, NodeId, Tables};
 use dc_model::Tick;
 use std::collections::BTreeMap;
@@ -59,37 +60,6 @@ impl Tables {
     }
 }
 
-/// Stops the early gathers that may stay no longer. Their dcruns start others, or fetch the results directly.
-pub(crate) fn check_early_gathers(tables: &mut Tables, now: Tick) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if tables.early_gathers.stays.is_empty() {
-        return requests;
-    }
-    if now < tables.early_gathers.next_check {
-        tables.pass.schedule_pass_at(tables.early_gathers.next_check);
-        return requests;
-    }
-    tables.early_gathers.next_check = now.saturating_add(CHECK_INTERVAL_NS);
-    for (id, stay) in tables.early_gathers.stays.clone() {
-        let Some(of) = tables.allocation_of(id) else { continue };
-        if tables.is_being_stopped(id) {
-            continue;
-        }
-        match next_stay(tables, now, of, stay) {
-            Ok(stay) => {
-                if let Stay::AfterRanks { until } | Stay::ForMerge { until } = stay {
-                    tables.pass.schedule_pass_at(until);
-                }
-                tables.early_gathers.stays.insert(id, stay);
-            }
-            Err(why) => {
-                requests.push(Request::StopJob { job: id, reason: STOPPED_BY_SIGTERM, why });
-            }
-        }
-    }
-    requests
-}
-
 /// For how long the early gather of job `of` may stay from here on, or why it has to go.
 fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, String> {
     // These are the gather's nodes that its job has left.
@@ -118,6 +88,37 @@ fn next_stay(tables: &Tables, now: Tick, of: JobId, stay: Stay) -> Result<Stay, 
         (Stay::AfterRanks { until } | Stay::ForMerge { until }, _) if now < until => Ok(stay),
         (Stay::AfterRanks { .. } | Stay::ForMerge { .. }, _) => {
             Err(format!("it has outlasted the ranks of job {of} for too long"))
+        }
+    }
+}
+
+impl Cluster {
+    /// Stops the early gathers that may stay no longer. Their dcruns start others, or fetch the results directly.
+    pub(crate) fn check_early_gathers(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        if self.tables.early_gathers.stays.is_empty() {
+            return;
+        }
+        if now < self.tables.early_gathers.next_check {
+            self.tables.pass.schedule_pass_at(self.tables.early_gathers.next_check);
+            return;
+        }
+        self.tables.early_gathers.next_check = now.saturating_add(CHECK_INTERVAL_NS);
+        for (id, stay) in self.tables.early_gathers.stays.clone() {
+            let Some(of) = self.tables.allocation_of(id) else { continue };
+            if self.tables.is_being_stopped(id) {
+                continue;
+            }
+            match next_stay(&self.tables, now, of, stay) {
+                Ok(stay) => {
+                    if let Stay::AfterRanks { until } | Stay::ForMerge { until } = stay {
+                        self.tables.pass.schedule_pass_at(until);
+                    }
+                    self.tables.early_gathers.stays.insert(id, stay);
+                }
+                Err(why) => {
+                    self.stop_job(now, id, STOPPED_BY_SIGTERM, why, out);
+                }
+            }
         }
     }
 }

@@ -1,15 +1,18 @@
 //! Requeues scripts and tasks that have ended. They begin anew under their old numbers, and jobs that have acted on
 //! their ends are not called back. docs/design/cluster-states.md has the rules.
 
+use crate::cluster::Cluster;
+use crate::cluster::ClusterAction;
 use crate::cluster::admission::aftercorr;
 use crate::cluster::allocations::allocation;
 use crate::cluster::priority::amounts::QueuedAmounts;
 use crate::cluster::priority::limits::JobDemand;
-use crate::cluster::request::Request;
+use crate::cluster::state::entries::JobEntry;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{JobId, JobKind, Tables, Target};
 use dc_job::job::{Job, JobEvent, is_unfinished};
 use dc_model::SubtaskId;
+use dc_model::Tick;
 use dc_model::job::Array;
 
 impl Tables {
@@ -112,38 +115,6 @@ pub(crate) fn still_stopping(id: JobId) -> String {
     format!("steps of job {id} are still being stopped: try again when they have ended")
 }
 
-/// Lets these ended runs of a job wait again.
-pub(crate) fn requeue_ended_runs(tables: &mut Tables, id: JobId, subtasks: Vec<SubtaskId>) -> Vec<Request> {
-    let has_ended = !tables.is_unfinished(id);
-    if has_ended && restore_job(tables, id).is_none() {
-        return Vec::new();
-    }
-    let mut events = vec![JobEvent::RequeueEnded { subtasks: subtasks.clone() }];
-    if !has_ended && aftercorr::has_aftercorr_dependency(tables, id) {
-        // A task that has got its cores cannot be blocked any more, so it waits for the check of its dependency.
-        events.push(JobEvent::Block { subtasks, is_blocked: true });
-    }
-    let mut requests = vec![Request::step(id, events)];
-    if has_ended {
-        requests.extend([Request::HoldBackIfWaiting(id), Request::RefreshJob(id)]);
-        // Jobs that still depend on this job must watch it again. They have higher numbers.
-        for (other, entry) in tables.jobs.iter_from(id) {
-            let waits_for_job = entry.resource_request.waits.after.iter().any(|after| after.job == id);
-            if entry.end.is_some() || !waits_for_job {
-                continue;
-            }
-            if tables.is_held_back(other) {
-                requests.push(Request::HoldBackIfWaiting(other));
-            } else {
-                requests.push(Request::RecheckBlockedTasks(other));
-            }
-        }
-    } else {
-        requests.push(Request::RecheckBlockedTasks(id));
-    }
-    requests
-}
-
 /// Takes a job out of the archive, and gives it its state machine back.
 fn restore_job(tables: &mut Tables, id: JobId) -> Option<()> {
     let view = tables.view_of(id);
@@ -160,4 +131,44 @@ fn restore_job(tables: &mut Tables, id: JobId) -> Option<()> {
     }
     allocation::enter_allocation(tables, id);
     Some(())
+}
+
+impl Cluster {
+    /// Lets these ended runs of a job wait again.
+    pub(crate) fn requeue_ended_runs(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtasks: Vec<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let has_ended = !self.tables.is_unfinished(id);
+        if has_ended && restore_job(&mut self.tables, id).is_none() {
+            return;
+        }
+        let mut events = vec![JobEvent::RequeueEnded { subtasks: subtasks.clone() }];
+        if !has_ended && aftercorr::has_aftercorr_dependency(&self.tables, id) {
+            // A task that has got its cores cannot be blocked any more, so it waits for the check of its dependency.
+            events.push(JobEvent::Block { subtasks, is_blocked: true });
+        }
+        self.step_job_with_events(now, id, events, out);
+        if has_ended {
+            self.hold_back_if_waiting(id);
+            self.refresh_job_rules(now, id, out);
+            // Jobs that still depend on this job must watch it again. They have higher numbers.
+            let depends = |entry: &JobEntry| {
+                entry.end.is_none() && entry.resource_request.waits.after.iter().any(|after| after.job == id)
+            };
+            let dependents = self.tables.jobs.iter_from(id).filter(|(_, entry)| depends(entry));
+            for other in Vec::from_iter(dependents.map(|(other, _)| other)) {
+                if self.tables.is_held_back(other) {
+                    self.hold_back_if_waiting(other);
+                } else {
+                    self.dependencies.track_aftercorr(&self.tables, other);
+                }
+            }
+        } else {
+            self.dependencies.track_aftercorr(&self.tables, id);
+        }
+    }
 }

@@ -1,11 +1,13 @@
 //! Jobs that are not restarted over what they have written (see the job's `file_protection` module): what the cluster
 //! sends them, and how they end.
 
-use crate::cluster::request::Request;
+use crate::cluster::Cluster;
+use crate::cluster::ClusterAction;
 use crate::cluster::state::entries::JobEntry;
 use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::Outcome;
+use dc_model::Tick;
 use dc_model::cluster::RankProgress;
 use dc_model::syntax::restart_on::FILES_PROTECTED_MESSAGE;
 use dc_model::wire::FileFootprint;
@@ -33,26 +35,6 @@ pub(crate) fn restarts_need_evidence(tables: &Tables, id: JobId) -> bool {
     matches!(tables.decoded_job(id), Some(job) if job.spec().options.restarts_need_evidence())
 }
 
-/// Notifies a job of the ranks whose progress reports show that they use checkpoints.
-pub(crate) fn record_use_of_checkpoints(
-    tables: &Tables,
-    id: JobId,
-    progress: &[RankProgress],
-    polls_for_checkpoints: bool,
-) -> Option<Request> {
-    let job = tables.decoded_job(id)?;
-    let mut events = Vec::new();
-    for &RankProgress { subtask, attempt, checkpoints, .. } in progress {
-        if (polls_for_checkpoints || checkpoints > 0) && job.needs_evidence_for_restart(subtask) {
-            events.push(JobEvent::Footprint { subtask, attempt, footprint: FileFootprint::UsesCheckpoints });
-        }
-    }
-    if events.is_empty() {
-        return None;
-    }
-    Some(Request::StepJob { job: id, events })
-}
-
 /// Returns the node name and the outcome of the job's attempt that was not run again because that would overwrite
 /// its files.
 fn attempt_denied_rerun(tables: &Tables, id: JobId) -> Option<(&str, Outcome)> {
@@ -77,4 +59,31 @@ pub(super) fn denied_rerun_text(tables: &Tables, id: JobId) -> Option<String> {
         Some(by) => format!("preempted by job {by}; {FILES_PROTECTED_MESSAGE}"),
         None => format!("a rank on {node}: {outcome}; {FILES_PROTECTED_MESSAGE}"),
     })
+}
+
+impl Cluster {
+    /// Notifies a job of the ranks whose progress reports show that they use checkpoints.
+    pub(crate) fn record_use_of_checkpoints(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        progress: &[RankProgress],
+        polls_for_checkpoints: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(job) = self.tables.decoded_job(id) else { return };
+        let mut events = Vec::new();
+        for &RankProgress { subtask, attempt, checkpoints, .. } in progress {
+            if (polls_for_checkpoints || checkpoints > 0) && job.needs_evidence_for_restart(subtask) {
+                events.push(JobEvent::Footprint {
+                    subtask,
+                    attempt,
+                    footprint: FileFootprint::UsesCheckpoints,
+                });
+            }
+        }
+        if !events.is_empty() {
+            self.step_job_with_events(now, id, events, out);
+        }
+    }
 }

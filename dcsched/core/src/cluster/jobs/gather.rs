@@ -2,12 +2,14 @@
 //! allocation. It shares one core of each node with whatever runs there, as a direct fetch does, and so waits for no
 //! other job. `early_gather.rs` is about those that start before the merge. docs/design/cluster-states.md has the rules.
 
+use crate::cluster::Cluster;
+use crate::cluster::ClusterAction;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::allocations::{NodePools, PoolCopy};
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::{JobId, JobSubmission, NodeId, Tables};
 use dc_job::node_pool::NodeCorePool;
+use dc_model::Tick;
 use dc_model::cluster::control::RebootStage;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -186,34 +188,34 @@ pub(crate) fn add_gather(tables: &mut Tables, of: JobId, id: JobId, pools: NodeP
     tables.allocations.extend_copy(PoolCopy::GatherOf(of), pools);
 }
 
-/// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
-pub(super) fn end_gather(tables: &mut Tables, of: JobId) -> Option<Request> {
-    tables.early_gathers.remove(of);
-    tables.allocations.remove_copy(PoolCopy::GatherOf(of));
-    let gather = tables.gathers.by_job.remove(&of)?;
-    if !is_before_its_end(tables, gather.id) {
-        return None;
-    }
-    Some(Request::StopJob { job: gather.id, reason: STOPPED_BY_SIGTERM, why: format!("job {of} has ended") })
-}
-
-/// Stops all gather jobs after a scheduler restart, which leaves them without cores. Their dcruns then fetch the
-/// results directly.
-pub(crate) fn stop_gathers(tables: &mut Tables) -> Vec<Request> {
-    let mut requests = Vec::new();
-    for (job, entry) in tables.jobs.iter() {
-        let request = &entry.resource_request;
-        if entry.end.is_none()
-            && request.step.is_none()
-            && request.array_task.is_none()
-            && let Some(of) = request.allocation
-            && !tables.durable.allocations.contains_key(&of)
-        {
-            let why = "the scheduler was restarted".to_owned();
-            requests.push(Request::StopJob { job, reason: STOPPED_BY_SIGTERM, why });
+impl Cluster {
+    /// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
+    pub(crate) fn end_gather(&mut self, now: Tick, of: JobId, out: &mut Vec<ClusterAction>) {
+        self.tables.early_gathers.remove(of);
+        self.tables.allocations.remove_copy(PoolCopy::GatherOf(of));
+        let Some(gather) = self.tables.gathers.by_job.remove(&of) else { return };
+        if is_before_its_end(&self.tables, gather.id) {
+            self.stop_job(now, gather.id, STOPPED_BY_SIGTERM, format!("job {of} has ended"), out);
         }
     }
-    requests
+
+    /// Stops all gather jobs after a scheduler restart, which leaves them without cores. Their dcruns then fetch the
+    /// results directly.
+    pub(crate) fn stop_gathers(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        for job in Vec::from_iter(self.tables.jobs.ids()) {
+            let entry = &self.tables.jobs[job];
+            let request = &entry.resource_request;
+            if entry.end.is_none()
+                && request.step.is_none()
+                && request.array_task.is_none()
+                && let Some(of) = request.allocation
+                && !self.tables.durable.allocations.contains_key(&of)
+            {
+                let why = "the scheduler was restarted".to_owned();
+                self.stop_job(now, job, STOPPED_BY_SIGTERM, why, out);
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! Batch scripts whose nodes fail: late ends, reruns, and moves to other nodes. docs/design/cluster-states.md has the table.
 
-use super::step_failure;
 use crate::cluster::allocations::allocation;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, NodeId, Tables};
 use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
@@ -88,46 +86,6 @@ impl Tables {
     }
 }
 
-/// Takes back a script's abandoned attempts that a registering node lists as ended, so that their ends count. Not
-/// if a later attempt was launched.
-pub(crate) fn reinstate_attempts(
-    tables: &mut Tables,
-    node: NodeId,
-    id: JobId,
-    held: &[HeldAttempt],
-) -> Vec<Request> {
-    let Some(view) = tables.job(id) else { return Vec::new() };
-    if !view.is_script() {
-        return Vec::new();
-    }
-    let mut events = Vec::new();
-    for &HeldAttempt { subtask, attempt, ended, .. } in held.iter().rev() {
-        // The end of a run that has lost a step cannot count.
-        if !ended || view.node_of_lost_step(subtask, attempt).is_some() {
-            continue;
-        }
-        let interruption = view.interruption(subtask);
-        let is_latest = match interruption {
-            Some(interruption) => matches!(interruption.attempt, Some(lost) if lost <= attempt),
-            // Without a recorded interruption, the attempt's launch record was lost in a crash of the scheduler.
-            None => true,
-        };
-        if is_latest {
-            events.push(JobEvent::Reinstated {
-                subtask,
-                attempt,
-                node: node.0,
-                is_last_sent: interruption.is_some(),
-            });
-        }
-    }
-    if events.is_empty() {
-        return Vec::new();
-    }
-    tables.jobs.mark_unreconciled(id);
-    vec![Request::StepJob { job: id, events }]
-}
-
 pub(super) fn record_rerun_if_interrupted(
     tables: &mut Tables,
     id: JobId,
@@ -171,11 +129,52 @@ fn replace_lost_nodes(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterActio
 }
 
 impl Cluster {
+    /// Takes back a script's abandoned attempts that a registering node lists as ended, so that their ends count. Not
+    /// if a later attempt was launched.
+    pub(crate) fn reinstate_attempts(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        held: &[HeldAttempt],
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(view) = self.tables.job(id) else { return };
+        if !view.is_script() {
+            return;
+        }
+        let mut events = Vec::new();
+        for &HeldAttempt { subtask, attempt, ended, .. } in held.iter().rev() {
+            // The end of a run that has lost a step cannot count.
+            if !ended || view.node_of_lost_step(subtask, attempt).is_some() {
+                continue;
+            }
+            let interruption = view.interruption(subtask);
+            let is_latest = match interruption {
+                Some(interruption) => matches!(interruption.attempt, Some(lost) if lost <= attempt),
+                // Without a recorded interruption, the attempt's launch record was lost in a crash of the scheduler.
+                None => true,
+            };
+            if is_latest {
+                events.push(JobEvent::Reinstated {
+                    subtask,
+                    attempt,
+                    node: node.0,
+                    is_last_sent: interruption.is_some(),
+                });
+            }
+        }
+        if events.is_empty() {
+            return;
+        }
+        self.tables.jobs.mark_unreconciled(id);
+        self.step_job_with_events(now, id, events, out);
+    }
+
     /// Requeues scripts that must move, and replaces the lost nodes of those that run on.
     pub(crate) fn move_scripts_off_bad_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some(id) = self.tables.jobs.pop_script_to_check() {
-            let requests = step_failure::stop_interrupted_runs(&self.tables, id);
-            self.perform(now, requests, out);
+            self.stop_interrupted_runs(now, id, out);
             let Some(view) = self.tables.job(id) else { continue };
             if !self.tables.must_change_nodes(id) || self.tables.is_being_requeued(id) {
                 continue;
@@ -193,7 +192,7 @@ impl Cluster {
                 live.faults_mut().is_node_down = true;
                 self.stop_job(now, id, StopReason::Error, why, out);
             } else if !self.tables.has_active_attempts(id) {
-                self.perform(now, [Request::RequeueJob(id)], out);
+                self.requeue_job(now, id, out);
             } else if view.phase() == JobPhase::Running {
                 replace_lost_nodes(&mut self.tables, id, out);
             }

@@ -1,7 +1,6 @@
 //! A job on one node: its starter, its directory, and what the job learns when it cannot use the node any more.
 
 use crate::cluster::allocations::task_allocations;
-use crate::cluster::nodes::reconcile;
 use crate::cluster::occupancy::end;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
@@ -112,8 +111,7 @@ impl Cluster {
 
     pub(crate) fn lose_starter(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
         self.lose_node_shares(now, id, node, GiveUp::StarterLost, out);
-        let requests = reconcile::abandon_unreported_attempts(&mut self.tables, id, Some(node));
-        self.perform(now, requests, out);
+        self.abandon_unreported_attempts(now, id, Some(node), out);
     }
 
     /// Removes a job's cores on a node, and abandons all attempts that it ran there. Its starter may still be there.
@@ -158,5 +156,11 @@ impl Cluster {
             self.step_job(now, id, self.tables.node_usability_event(id, node), out);
         }
         self.tables.pass.request_pass();
+    }
+
+    /// Sorts a node among the free ones again, and tells its jobs if it has become usable or unusable.
+    pub(crate) fn update_node(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        self.tables.update_node_tier(node);
+        self.notify_node_usability(now, node, out);
     }
 }

@@ -3,9 +3,7 @@
 
 use super::step::script_subtask;
 use crate::cluster::allocations::AllocationView;
-use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::preemption::stop_notes;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, JobView, NodeId, RunId, Tables};
 use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
@@ -101,7 +99,7 @@ impl DeferredScriptEnds {
         node: NodeId,
         id: JobId,
         report: &FromStarter,
-    ) -> Vec<Request> {
+    ) -> Vec<JobId> {
         let FromStarter::Ended(EndReport { subtask, attempt, stopped: false, .. }) = *report else {
             return Vec::new();
         };
@@ -123,12 +121,7 @@ impl DeferredScriptEnds {
         for &step in &steps {
             self.waiting_for_step.insert(step, (id, subtask));
         }
-        let stop = |job| Request::StopJob {
-            job,
-            reason: STOPPED_BY_SIGTERM,
-            why: format!("its script {id} has ended"),
-        };
-        steps.into_iter().map(stop).collect()
+        steps
     }
 
     /// Defers the end of a killed task of a stopped step while its script may have ended unnoticed, so that
@@ -324,33 +317,6 @@ impl Tables {
     }
 }
 
-/// Restarts a script with restart files if this end, which dc has not caused, is that of a killed srun task.
-pub(crate) fn maybe_restart_script(
-    tables: &mut Tables,
-    step: JobId,
-    node: NodeId,
-    outcome: Outcome,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Some((RunId { job: id, task }, ..)) = tables.step_request_of(step) else { return Vec::new() };
-    let Some((subtask, attempt)) = tables.current_script_run(id, task) else { return Vec::new() };
-    let script = tables.view_of(id);
-    let is_ending = tables.is_being_stopped(step)
-        || script.is_cancelled(subtask)
-        || tables.has_lost_step(id, subtask, attempt)
-        || tables.attempt_knows_of_stop(id, subtask, attempt);
-    if is_ending || !restarts_after_task_end(&script, subtask, outcome) {
-        return Vec::new();
-    }
-    let uuid = script.uuid();
-    tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
-    if let Some((node, order)) = tables.task_order(id, subtask) {
-        out.push(ClusterAction::UpdateTask { node, job: uuid, order });
-    }
-    tables.jobs.request_script_check(id);
-    stop_interrupted_runs(tables, id)
-}
-
 /// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
 /// whether the script is being stopped because of the loss.
 pub(crate) fn interrupt_script(
@@ -418,40 +384,72 @@ fn invalidate_late_end(
     }
 }
 
-/// Lets an array rerun a lost task, after the last step of a script or task has ended.
-pub(super) fn allow_lost_task_rerun(tables: &Tables, id: JobId) -> Option<Request> {
-    let entry = tables.jobs.get(id)?;
-    if entry.incidents().interruptions.is_empty() || tables.decoded_kind(id) != Some(JobKind::Array) {
-        return None;
-    }
-    Some(Request::RefreshJob(id))
-}
-
-/// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
-/// may be adopted only later.
-pub(crate) fn stop_interrupted_runs(tables: &Tables, id: JobId) -> Vec<Request> {
-    let Some(job) = tables.decoded_job(id) else { return Vec::new() };
-    let entry = &tables.jobs[id];
-    let mut requests = Vec::new();
-    for (&subtask, &(attempt, _)) in &entry.incidents().lost_steps {
-        let Some(running) = job.running(subtask) else { continue };
-        if running.attempt != attempt {
-            continue;
-        }
-        let placement = &running.placement;
-        let Some(live_node) = tables.nodes.live(NodeId(placement.node)) else { continue };
-        let is_stopped =
-            matches!(live_node.stop_signals.get(&id), Some(stops) if stops.contains_key(&(subtask, attempt)));
-        if !is_stopped {
-            let action =
-                JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal: SIGTERM };
-            requests.push(Request::ApplyJobAction { job: id, action });
-        }
-    }
-    requests
-}
-
 impl Cluster {
+    /// Restarts a script with restart files if this end, which dc has not caused, is that of a killed srun task.
+    pub(crate) fn maybe_restart_script(
+        &mut self,
+        now: Tick,
+        step: JobId,
+        node: NodeId,
+        outcome: Outcome,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some((RunId { job: id, task }, ..)) = self.tables.step_request_of(step) else { return };
+        let Some((subtask, attempt)) = self.tables.current_script_run(id, task) else { return };
+        let script = self.tables.view_of(id);
+        let is_ending = self.tables.is_being_stopped(step)
+            || script.is_cancelled(subtask)
+            || self.tables.has_lost_step(id, subtask, attempt)
+            || self.tables.attempt_knows_of_stop(id, subtask, attempt);
+        if is_ending || !restarts_after_task_end(&script, subtask, outcome) {
+            return;
+        }
+        let uuid = script.uuid();
+        self.tables.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
+        if let Some((node, order)) = self.tables.task_order(id, subtask) {
+            out.push(ClusterAction::UpdateTask { node, job: uuid, order });
+        }
+        self.tables.jobs.request_script_check(id);
+        self.stop_interrupted_runs(now, id, out);
+    }
+
+    /// Lets an array rerun a lost task, after the last step of a script or task has ended.
+    pub(crate) fn allow_lost_task_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        if self.tables.decoded_kind(id) == Some(JobKind::Array)
+            && !self.tables.jobs[id].incidents().interruptions.is_empty()
+        {
+            self.refresh_job_rules(now, id, out);
+        }
+    }
+
+    /// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
+    /// may be adopted only later.
+    pub(crate) fn stop_interrupted_runs(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(job) = self.tables.decoded_job(id) else { return };
+        let entry = &self.tables.jobs[id];
+        let mut stops = Vec::new();
+        for (&subtask, &(attempt, _)) in &entry.incidents().lost_steps {
+            let Some(running) = job.running(subtask) else { continue };
+            if running.attempt != attempt {
+                continue;
+            }
+            let placement = &running.placement;
+            let Some(live_node) = self.tables.nodes.live(NodeId(placement.node)) else { continue };
+            let is_stopped = matches!(live_node.stop_signals.get(&id), Some(stops) if stops.contains_key(&(subtask, attempt)));
+            if !is_stopped {
+                stops.push(JobAction::Stop {
+                    subtask,
+                    attempt,
+                    node_share: placement.node_share,
+                    signal: SIGTERM,
+                });
+            }
+        }
+        for action in stops {
+            self.apply_job_action(now, id, action, out);
+        }
+    }
+
     /// Handles the deferred ends of scripts whose steps are over. A `failing` node may be about to be lost.
     pub(crate) fn process_deferred_ends(
         &mut self,

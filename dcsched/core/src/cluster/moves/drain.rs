@@ -3,10 +3,10 @@
 
 use super::saving::SaveEvidence;
 use crate::cluster::moves::saving;
+use crate::cluster::preemption::claims::NewVictim;
 use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause, Victims};
 use crate::cluster::preemption::victims;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::scheduling::rank_layout::{GangLayout, RankMemory, RankRoom};
 use crate::cluster::shape::ShapeDemand;
@@ -123,16 +123,16 @@ impl MovingDrains {
         effects: &mut Effects<'_>,
         now: Tick,
         victims: &Victims,
-    ) -> Vec<Request> {
-        let mut requests = Vec::new();
+    ) -> Vec<NewVictim> {
+        let mut leaving = Vec::new();
         self.nodes.retain(|node| effects.are_jobs_leaving(*node));
         let jobs = effects.jobs_on(self.nodes.iter());
         if jobs.is_empty() {
-            return requests;
+            return leaving;
         }
         if now < self.next_check {
             effects.request_pass_at(self.next_check);
-            return requests;
+            return leaving;
         }
         self.next_check = now.saturating_add(CHECK_INTERVAL_NS);
         for id in jobs {
@@ -146,10 +146,10 @@ impl MovingDrains {
                 }
                 let cause = VictimCause::Move(MoveCause::Drain);
                 let grace_end = now.saturating_add(effects.move_grace_ns(id));
-                requests.push(Request::AddVictim { key, nodes, cause, grace_end });
+                leaving.push(NewVictim { key, nodes, cause, grace_end });
             }
         }
-        requests
+        leaving
     }
 
     /// A move is not urgent: work that has no checkpoint when its grace is over keeps running.

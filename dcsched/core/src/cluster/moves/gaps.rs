@@ -4,11 +4,11 @@
 use super::saving::SaveEvidence;
 use crate::cluster::control::tasks;
 use crate::cluster::moves::saving;
+use crate::cluster::preemption::claims::NewVictim;
 use crate::cluster::preemption::claims::VictimCause;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::query::status::display_duration;
-use crate::cluster::request::Request;
 use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobKind, Tables, Target, moves};
@@ -169,25 +169,25 @@ pub(crate) fn check_gap_end(
     now: Tick,
     key: Target,
     out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
+) -> Option<NewVictim> {
     let id = key.job;
-    let mut requests = Vec::new();
+
     let is_in_gap = match tables.job(id) {
         Some(view) => view.ended_at().is_none() && tables.saves_in_gap(key).is_some(),
         None => false,
     };
     if !is_in_gap {
         tables.jobs.mark_gap_left(id);
-        return requests;
+        return None;
     }
     record_if_saving(tables, key, out);
     // The gap's end moves by the time of a suspension, as a time limit does.
     let is_task_suspended =
         matches!(key.subtask, Some(subtask) if tables.task_suspended_since(id, subtask).is_some());
     if is_task_suspended || tables.is_suspended(id) {
-        return requests;
+        return None;
     }
-    let Some((end, length_ns)) = gap_end_and_length(tables, key) else { return requests };
+    let (end, length_ns) = gap_end_and_length(tables, key)?;
     let save_at = end.saturating_sub(tables.move_grace_ns(id).min(length_ns / 2));
     if now < save_at {
         tables.pass.schedule_pass_at(save_at);
@@ -201,9 +201,9 @@ pub(crate) fn check_gap_end(
             None => tables.nodes_in_use(id).into_iter().map(|(node, _)| node).collect(),
         };
         let cause = VictimCause::Move(MoveCause::GapEnd);
-        requests.push(Request::AddVictim { key, nodes, cause, grace_end: end });
+        return Some(NewVictim { key, nodes, cause, grace_end: end });
     }
-    requests
+    None
 }
 
 pub(super) fn gap_text(tables: &Tables, id: JobId) -> Option<String> {

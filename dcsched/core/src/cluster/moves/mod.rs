@@ -83,8 +83,6 @@ pub(crate) fn recover_moved_jobs(tables: &mut Tables) {
 
 fn record_move_note(tables: &mut Tables, job: JobId, note: MoveNote, out: &mut Vec<ClusterAction>) {
     tables.commit_record(ClusterRecord::MoveNoted { job, note }, out);
-    let entry = &tables.jobs[job];
-    let history = entry.incidents().moves.clone();
     tables.jobs.index_moves(job);
 }
 

@@ -4,7 +4,7 @@
 //! are shared by several ranks, so the cores that count as each rank's own are dealt out again.
 
 use super::reconcile::SIGKILL;
-use crate::cluster::request::Request;
+use crate::cluster::Cluster;
 use crate::cluster::scheduling::placement;
 use crate::cluster::{ClusterAction, JobId, NodeId, Tables};
 use dc_job::core_pool::units_of_cpus;
@@ -85,61 +85,6 @@ impl<'a> ShareCores<'a> {
     }
 }
 
-/// Gives cores again to attempts that have run on a node since before the scheduler's restart. They get one node share.
-pub(super) fn adopt_attempts(
-    tables: &mut Tables,
-    now: Tick,
-    id: JobId,
-    node: NodeId,
-    uuid: JobUuid,
-    mut held: Vec<HeldAttempt>,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    if held.is_empty() {
-        return requests;
-    }
-    // Attempts with the least choice of cores come first. Those whose cores a crash has given back to another job come
-    // last, so that they displace no other attempt.
-    let pool = tables.core_pool_for_job(id, node);
-    held.sort_by_cached_key(|held| {
-        let has_lost_cores = matches!(pool, Some(pool) if !pool.are_free(&pool.cores_with_cpus(&held.cpus)));
-        (has_lost_cores, held.cpus.is_empty(), held.cpus.len())
-    });
-    let Adoption { cores, memory_bytes, attempts } = plan_adoption(tables, id, node, &held);
-    let mut adopted = Vec::new();
-    for (at, held) in held.into_iter().enumerate() {
-        match attempts.get(&at) {
-            Some(units) => adopted.push((held, units)),
-            None => {
-                let HeldAttempt { subtask, attempt, .. } = held;
-                out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
-            }
-        }
-    }
-    if adopted.is_empty() {
-        return requests;
-    }
-    requests.push(Request::RecordJobStart(id));
-    if (tables.job_with_gres(id).is_some() || tables.step_shares_devices(id))
-        && let Some(pool) = tables.core_pool_for_job_mut(id, node)
-    {
-        let devices = adopted.iter().flat_map(|(held, _)| held.devices.clone()).collect();
-        pool.device_pool.assign_with_cores(&cores, devices);
-    }
-    let events = |node_share: u32| {
-        let mut events = vec![JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }];
-        for (held, units) in &adopted {
-            let HeldAttempt { subtask, attempt, rank, .. } = *held;
-            events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: units.to_vec() });
-        }
-        events
-    };
-    requests.extend(placement::add_node_share(tables, now, id, node, &cores, memory_bytes, events));
-    requests.push(Request::RecordSuccessfulStart(id));
-    requests
-}
-
 /// A node share for attempts that run already.
 #[derive(Default)]
 struct Adoption {
@@ -197,4 +142,64 @@ fn positions_in(all: &[u32], cores: &[u32]) -> Vec<u32> {
         }
     }
     positions
+}
+
+impl Cluster {
+    /// Gives cores again to attempts that have run on a node since before the scheduler's restart. They get one node share.
+    pub(crate) fn adopt_attempts(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        uuid: JobUuid,
+        mut held: Vec<HeldAttempt>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if held.is_empty() {
+            return;
+        }
+        // Attempts with the least choice of cores come first. Those whose cores a crash has given back to another job come
+        // last, so that they displace no other attempt.
+        let pool = self.tables.core_pool_for_job(id, node);
+        held.sort_by_cached_key(|held| {
+            let has_lost_cores =
+                matches!(pool, Some(pool) if !pool.are_free(&pool.cores_with_cpus(&held.cpus)));
+            (has_lost_cores, held.cpus.is_empty(), held.cpus.len())
+        });
+        let Adoption { cores, memory_bytes, attempts } = plan_adoption(&self.tables, id, node, &held);
+        let mut adopted = Vec::new();
+        for (at, held) in held.into_iter().enumerate() {
+            match attempts.get(&at) {
+                Some(units) => adopted.push((held, units)),
+                None => {
+                    let HeldAttempt { subtask, attempt, .. } = held;
+                    out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+                }
+            }
+        }
+        if adopted.is_empty() {
+            return;
+        }
+
+        if (self.tables.job_with_gres(id).is_some() || self.tables.step_shares_devices(id))
+            && let Some(pool) = self.tables.core_pool_for_job_mut(id, node)
+        {
+            let devices = adopted.iter().flat_map(|(held, _)| held.devices.clone()).collect();
+            pool.device_pool.assign_with_cores(&cores, devices);
+        }
+        let events = |node_share: u32| {
+            let mut events = vec![JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }];
+            for (held, units) in &adopted {
+                let HeldAttempt { subtask, attempt, rank, .. } = *held;
+                events.push(JobEvent::Adopted { subtask, attempt, rank, node_share, cores: units.to_vec() });
+            }
+            events
+        };
+        let events = placement::add_node_share(&mut self.tables, now, id, node, &cores, memory_bytes, events);
+        self.record_job_start(now, id, out);
+        if let Some(events) = events {
+            self.step_job_with_events(now, id, events, out);
+        }
+        crate::cluster::preemption::preemptor::record_successful_start(&mut self.tables, now, id);
+    }
 }

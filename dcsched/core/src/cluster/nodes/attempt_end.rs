@@ -4,7 +4,6 @@ use super::start_failure::outcome_of_stop_before_start;
 use crate::cluster::jobs::{ended, memory_retry};
 use crate::cluster::occupancy::end;
 use crate::cluster::preemption::stop_notes;
-use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, Tables};
 use dc_job::job::JobEvent;
 use dc_model::wire::AttemptUsage;
@@ -92,7 +91,7 @@ impl AttemptEnd {
 
     /// Sends the job the limit to which its memory requests can grow: the largest node that it may use, or for a gang
     /// the smallest that it is on. It is no more than the site's limits allow, at which the job would wait for ever.
-    pub fn node_memory_limit(&self, tables: &Tables) -> Option<Request> {
+    pub fn node_memory_limit(&self, tables: &Tables) -> Option<JobEvent> {
         let id = self.id;
         let live = tables.jobs.live(id)?;
         let job = live.job.as_ref()?;
@@ -128,7 +127,7 @@ impl AttemptEnd {
                 allowed_bytes = allowed_bytes.min(of_queue);
             }
         }
-        Some(Request::step(id, bytes.map(|bytes| JobEvent::NodeMemory { bytes: bytes.min(allowed_bytes) })))
+        Some(JobEvent::NodeMemory { bytes: bytes?.min(allowed_bytes) })
     }
 
     /// The attempt's measurements, and then its end.

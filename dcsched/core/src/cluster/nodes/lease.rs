@@ -7,10 +7,8 @@
 //! A lease belongs to a node, so one heartbeat serves all its jobs. dcd passes the lease on to each starter.
 
 use crate::cluster::allocations::node_cores;
-use crate::cluster::nodes::registration;
 use crate::cluster::occupancy::listing;
-use crate::cluster::request::Request;
-use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId, Tables};
+use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{GiveUp, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,33 +95,28 @@ impl NodeLeases {
     }
 }
 
-/// Renews a node's lease on its heartbeat, unless the node's work was already reassigned.
-pub(crate) fn on_heartbeat(
-    tables: &mut Tables,
-    now: Tick,
-    id: NodeId,
-    number: u64,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let Some(node) = tables.nodes.live_mut(id) else { return Vec::new() };
-    let Some(link) = node.connection.as_mut() else { return Vec::new() };
-    link.heartbeats += 1;
-    node.last_heard = now;
-    // A shorter lease from a changed configuration applies only to nodes that register after the change.
-    let lease_ns = node.lease_ns.max(tables.config.lease_ns);
-    tables.nodes.grant_lease(now, id, lease_ns, &tables.config);
-    out.push(ClusterAction::RenewLease { node: id, number });
-    Vec::from_iter(registration::maybe_change_topology(tables, id, out))
-}
-
-/// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
-pub(crate) fn on_node_disconnected(tables: &mut Tables, id: NodeId) -> Vec<Request> {
-    let Some(node) = tables.nodes.live_mut(id) else { return Vec::new() };
-    node.connection = None;
-    vec![Request::UpdateNode(id), Request::LoseNodeIfGoingDown(id)]
-}
-
 impl Cluster {
+    /// Renews a node's lease on its heartbeat, unless the node's work was already reassigned.
+    pub(crate) fn on_heartbeat(&mut self, now: Tick, id: NodeId, number: u64, out: &mut Vec<ClusterAction>) {
+        let Some(node) = self.tables.nodes.live_mut(id) else { return };
+        let Some(link) = node.connection.as_mut() else { return };
+        link.heartbeats += 1;
+        node.last_heard = now;
+        // A shorter lease from a changed configuration applies only to nodes that register after the change.
+        let lease_ns = node.lease_ns.max(self.tables.config.lease_ns);
+        self.tables.nodes.grant_lease(now, id, lease_ns, &self.tables.config);
+        out.push(ClusterAction::RenewLease { node: id, number });
+        self.maybe_change_topology(now, id, out);
+    }
+
+    /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
+    pub(crate) fn on_node_disconnected(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        let Some(node) = self.tables.nodes.live_mut(id) else { return };
+        node.connection = None;
+        self.update_node(now, id, out);
+        self.lose_node_if_going_down(now, id, out);
+    }
+
     /// Marks a node as lost at the end of its lease, and reassigns its work.
     pub(crate) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
         self.process_deferred_ends(now, Some(id), out);
@@ -160,6 +153,13 @@ impl Cluster {
         }
         self.tables.update_free_node(id);
         self.mark_node_reported(now, id, out);
+    }
+
+    pub(crate) fn lose_node_if_going_down(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        if self.tables.is_node_going_down(node) {
+            self.tables.nodes.revoke_lease(node);
+            self.on_lease_ended(now, node, out);
+        }
     }
 }
 

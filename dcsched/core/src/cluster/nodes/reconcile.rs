@@ -1,12 +1,9 @@
 //! Reconciliation when a node registers: attempts known to both sides continue; those the node does not know are
 //! abandoned and run again; those the scheduler does not want there are killed.
 
-use super::adoption::adopt_attempts;
 use super::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
-use crate::cluster::allocations::task_allocations;
 use crate::cluster::control::suspend;
-use crate::cluster::jobs::{script, step};
-use crate::cluster::request::Request;
+use crate::cluster::jobs::step;
 use crate::cluster::scheduling::gang;
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
@@ -27,7 +24,7 @@ fn repeat_lost_gang_launch(
     node: NodeId,
     booted: Tick,
     last_contact: Tick,
-) -> Option<Request> {
+) -> Option<Vec<JobEvent>> {
     let job = tables.decoded_job(id)?;
     if !job.spec().is_gang() {
         return None;
@@ -53,7 +50,7 @@ fn repeat_lost_gang_launch(
         Some(nodes) if !is_held => nodes,
         _ => {
             let ends = lost.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
-            return Some(Request::step(id, ends));
+            return Some(ends.collect());
         }
     };
     let mut events = Vec::new();
@@ -64,7 +61,7 @@ fn repeat_lost_gang_launch(
         events = gang::recover_gang_cores(tables, now, id, node, &nodes);
     }
     events.push(JobEvent::Relaunch { node: node.0 });
-    Some(Request::step(id, events))
+    Some(events)
 }
 
 /// Records that a launch reached its node. Should the node later not know the attempt, it has lost its files and
@@ -105,51 +102,6 @@ fn was_lost_in_transit(
     (is_unsent || booted <= earliest_launch)
         && attempt >= Attempt(entry.incidents().attempt_min)
         && live.started_attempts.get(&subtask) != Some(&attempt)
-}
-
-/// Abandons a job's attempts that will never be reported: those of `node`, which has listed its attempts of this
-/// job, and all others once every node has.
-pub(crate) fn abandon_unreported_attempts(
-    tables: &mut Tables,
-    id: JobId,
-    node: Option<NodeId>,
-) -> Vec<Request> {
-    if !tables.jobs.is_unreconciled(id) {
-        return Vec::new();
-    }
-    let has_outstanding_ends = |live: &LiveNode| live.outstanding_ends.contains_key(&id);
-    if tables.nodes.have_all_reported() && !tables.nodes.all_live().values().any(has_outstanding_ends) {
-        tables.jobs.mark_reconciled(id);
-        // Licenses that the job may have held are available again.
-        tables.pass.request_pass();
-        return vec![Request::step(id, [JobEvent::AbandonUnreported { node: None }])];
-    }
-    let Some(node) = node else { return Vec::new() };
-    if let Some(live) = tables.nodes.live(node)
-        && has_outstanding_ends(live)
-    {
-        return Vec::new();
-    }
-    vec![Request::step(id, [JobEvent::AbandonUnreported { node: Some(node.0) }])]
-}
-
-/// Removes an attempt whose end has now been reported from the ends that a node announced when it registered.
-pub(crate) fn on_end_reported(
-    tables: &mut Tables,
-    node: NodeId,
-    id: JobId,
-    attempt: (SubtaskId, Attempt),
-) -> Vec<Request> {
-    let Some(live) = tables.nodes.live_mut(node) else { return Vec::new() };
-    let Some(outstanding) = live.outstanding_ends.get_mut(&id) else { return Vec::new() };
-    outstanding.remove(&attempt);
-    if !outstanding.is_empty() {
-        return Vec::new();
-    }
-    live.outstanding_ends.remove(&id);
-    // Until then, `on_listing_complete` has yet to tell lost launches from lost runs.
-    let settled = if live.has_listed_attempts() { Some(node) } else { None };
-    abandon_unreported_attempts(tables, id, settled)
 }
 
 /// The attempts of one job that a node has listed, by what follows for them.
@@ -214,6 +166,57 @@ fn sort_listed_attempts(
 }
 
 impl Cluster {
+    /// Abandons a job's attempts that will never be reported: those of `node`, which has listed its attempts of this
+    /// job, and all others once every node has.
+    pub(crate) fn abandon_unreported_attempts(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: Option<NodeId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if !self.tables.jobs.is_unreconciled(id) {
+            return;
+        }
+        let has_outstanding_ends = |live: &LiveNode| live.outstanding_ends.contains_key(&id);
+        if self.tables.nodes.have_all_reported()
+            && !self.tables.nodes.all_live().values().any(has_outstanding_ends)
+        {
+            self.tables.jobs.mark_reconciled(id);
+            // Licenses that the job may have held are available again.
+            self.tables.pass.request_pass();
+            return self.step_job(now, id, JobEvent::AbandonUnreported { node: None }, out);
+        }
+        let Some(node) = node else { return };
+        if let Some(live) = self.tables.nodes.live(node)
+            && has_outstanding_ends(live)
+        {
+            return;
+        }
+        self.step_job(now, id, JobEvent::AbandonUnreported { node: Some(node.0) }, out);
+    }
+
+    /// Removes an attempt whose end has now been reported from the ends that a node announced when it registered.
+    pub(crate) fn on_end_reported(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        attempt: (SubtaskId, Attempt),
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(live) = self.tables.nodes.live_mut(node) else { return };
+        let Some(outstanding) = live.outstanding_ends.get_mut(&id) else { return };
+        outstanding.remove(&attempt);
+        if !outstanding.is_empty() {
+            return;
+        }
+        live.outstanding_ends.remove(&id);
+        // Until then, `on_listing_complete` has yet to tell lost launches from lost runs.
+        let settled = if live.has_listed_attempts() { Some(node) } else { None };
+        self.abandon_unreported_attempts(now, id, settled, out);
+    }
+
     /// Reconciles the attempts of one job that a registering node lists.
     pub(crate) fn on_attempts_listed(
         &mut self,
@@ -239,8 +242,7 @@ impl Cluster {
         step::create_step_pools(&mut self.tables, id);
         self.tables.set_has_starter(id, node, true);
         suspend::repeat_suspension(&self.tables, node, id, out);
-        let requests = script::reinstate_attempts(&mut self.tables, node, id, &held);
-        self.perform(now, requests, out);
+        self.reinstate_attempts(now, node, id, &held, out);
         for held in running {
             record_launch_arrived(&mut self.tables, id, held.subtask, held.attempt);
         }
@@ -255,9 +257,7 @@ impl Cluster {
         }
         if self.tables.has_task_allocations(id) {
             for held in &adoptable {
-                let requests =
-                    task_allocations::adopt_task(&mut self.tables, now, id, (node, uuid), held, out);
-                self.perform(now, requests, out);
+                self.adopt_task(now, id, (node, uuid), held, out);
             }
         } else if let Some(job) = self.tables.job_with_gres(id)
             && !job.spec().is_gang()
@@ -265,12 +265,10 @@ impl Cluster {
             // Each rank gets a node share of its own, which then has exactly the devices that the rank uses.
             adoptable.sort_by(|a, b| a.devices.cmp(&b.devices));
             for rank in adoptable.chunk_by(|a, b| a.devices == b.devices) {
-                let requests = adopt_attempts(&mut self.tables, now, id, node, uuid, rank.to_vec(), out);
-                self.perform(now, requests, out);
+                self.adopt_attempts(now, id, node, uuid, rank.to_vec(), out);
             }
         } else {
-            let requests = adopt_attempts(&mut self.tables, now, id, node, uuid, adoptable, out);
-            self.perform(now, requests, out);
+            self.adopt_attempts(now, id, node, uuid, adoptable, out);
         }
         let Some(live) = self.tables.nodes.live_mut(node) else { return };
         if outstanding.is_empty() {
@@ -309,7 +307,7 @@ impl Cluster {
                 if let Some(relaunch) =
                     repeat_lost_gang_launch(&mut self.tables, now, id, node, booted, away_since)
                 {
-                    self.perform(now, [relaunch], out);
+                    self.step_job_with_events(now, id, relaunch, out);
                     continue;
                 }
                 let is_gang = self.tables.is_decoded_gang(id);
@@ -334,7 +332,7 @@ impl Cluster {
                 self.step_job(now, id, abandoned_end_event(attempt, outcome), out);
                 if was_suspended && outcome == UNSTARTED_OUTCOME && self.tables.is_unfinished(id) {
                     // The task was suspended in its prolog, and its next launch has to wait too.
-                    self.perform(now, [Request::SuspendTasks { job: id, subtasks: vec![subtask] }], out);
+                    self.suspend_tasks(now, id, vec![subtask], out);
                 }
             }
         }
@@ -358,8 +356,7 @@ impl Cluster {
             self.dependencies.on_all_nodes_reported(&self.tables);
         }
         for id in self.tables.jobs.unreconciled().clone() {
-            let requests = abandon_unreported_attempts(&mut self.tables, id, Some(node));
-            self.perform(now, requests, out);
+            self.abandon_unreported_attempts(now, id, Some(node), out);
         }
     }
 }

@@ -2,11 +2,29 @@
 
 use crate::cluster::allocations::node_cores;
 use crate::cluster::occupancy::listing;
-use crate::cluster::request::Request;
 use crate::cluster::state::time_axis;
 use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration, Tables};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{GiveUp, Tick};
+
+fn find_or_add_node(tables: &mut Tables, name: &str, out: &mut Vec<ClusterAction>) -> NodeId {
+    if let Some(node) = tables.durable.node_by_name.get(name) {
+        return *node;
+    }
+    let node = tables.durable.last_node.next();
+    tables.commit_record(ClusterRecord::NodeSeen { node, name: name.to_owned() }, out);
+    node
+}
+
+/// Journals the longest lease that a node may hold, if it has changed.
+fn record_longest_lease(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
+    let held = tables.nodes.all_live().values().map(|node| node.lease_ns);
+    let of_before = if tables.nodes.have_all_reported() { 0 } else { tables.durable.lease_ns };
+    let lease_ns = held.max().unwrap_or(0).max(of_before).max(tables.config.lease_ns);
+    if lease_ns != tables.durable.lease_ns {
+        tables.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);
+    }
+}
 
 impl Cluster {
     /// Handles a node's registration. The node has not yet listed what it runs.
@@ -57,8 +75,7 @@ impl Cluster {
             link.booted_at = now;
         }
         live.away_since.get_or_insert(away_since);
-        let request = on_node_cores_set(&mut self.tables, id, out);
-        self.perform(now, [request], out);
+        self.on_node_cores_set(now, id, out);
         // The lease must be durable before anything is launched on the node.
         record_longest_lease(&mut self.tables, out);
         if !is_at_home {
@@ -77,50 +94,28 @@ impl Cluster {
         self.tables.nodes.grant_lease(now, id, self.tables.config.lease_ns, &self.tables.config);
         out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
     }
-}
 
-fn find_or_add_node(tables: &mut Tables, name: &str, out: &mut Vec<ClusterAction>) -> NodeId {
-    if let Some(node) = tables.durable.node_by_name.get(name) {
-        return *node;
+    /// Gives a node the cores that it has reported, once no job has any of the old ones.
+    pub(crate) fn maybe_change_topology(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        if !self.tables.is_node_idle(id) {
+            return;
+        }
+        let live = &mut self.tables.nodes[id];
+        let Some(next) = live.next_topology.take() else { return };
+        let (topology, memory_bytes) = *next;
+        live.cores.set_topology(&topology, memory_bytes);
+        self.tables.queue_index.drop_queue_sizes();
+        self.on_node_cores_set(now, id, out);
     }
-    let node = tables.durable.last_node.next();
-    tables.commit_record(ClusterRecord::NodeSeen { node, name: name.to_owned() }, out);
-    node
-}
 
-/// Gives a node the cores that it has reported, once no job has any of the old ones.
-pub(super) fn maybe_change_topology(
-    tables: &mut Tables,
-    id: NodeId,
-    out: &mut Vec<ClusterAction>,
-) -> Option<Request> {
-    if !tables.is_node_idle(id) {
-        return None;
-    }
-    let live = &mut tables.nodes[id];
-    let (topology, memory_bytes) = *live.next_topology.take()?;
-    live.cores.set_topology(&topology, memory_bytes);
-    tables.queue_index.drop_queue_sizes();
-    Some(on_node_cores_set(tables, id, out))
-}
-
-fn on_node_cores_set(tables: &mut Tables, id: NodeId, out: &mut Vec<ClusterAction>) -> Request {
-    let live = &tables.nodes[id];
-    let size = live.cores.size();
-    if tables.node_size(id) != Some(&size) {
-        tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
-    }
-    tables.update_node_tier(id);
-    node_cores::restore_node(tables, id);
-    Request::UpdateNode(id)
-}
-
-/// Journals the longest lease that a node may hold, if it has changed.
-fn record_longest_lease(tables: &mut Tables, out: &mut Vec<ClusterAction>) {
-    let held = tables.nodes.all_live().values().map(|node| node.lease_ns);
-    let of_before = if tables.nodes.have_all_reported() { 0 } else { tables.durable.lease_ns };
-    let lease_ns = held.max().unwrap_or(0).max(of_before).max(tables.config.lease_ns);
-    if lease_ns != tables.durable.lease_ns {
-        tables.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);
+    fn on_node_cores_set(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        let live = &self.tables.nodes[id];
+        let size = live.cores.size();
+        if self.tables.node_size(id) != Some(&size) {
+            self.tables.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
+        }
+        self.tables.update_node_tier(id);
+        node_cores::restore_node(&mut self.tables, id);
+        self.update_node(now, id, out);
     }
 }

@@ -1,8 +1,7 @@
 //! Starters' reports. A report is acknowledged once the decisions based on it are on disk.
 
 use super::attempt_end::AttemptEnd;
-use crate::cluster::jobs::step_failure;
-use crate::cluster::nodes::{reconcile, spool_failure, start_failure};
+use crate::cluster::nodes::{reconcile, spool_failure};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
 
 use crate::cluster::preemption::{claims, preemptor};
@@ -36,7 +35,15 @@ impl Cluster {
             {
                 self.apply_starter_report(now, node, id, report, out);
             }
-            self.perform(now, stops, out);
+            for step in stops {
+                self.stop_job(
+                    now,
+                    step,
+                    crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM,
+                    format!("its script {id} has ended"),
+                    out,
+                );
+            }
         }
         if number == 0 {
             return;
@@ -73,9 +80,7 @@ impl Cluster {
             FromStarter::Started { subtask, attempt, from, .. } => {
                 self.step_job(now, id, JobEvent::Started { subtask, attempt, from }, out);
                 reconcile::record_launch_arrived(&mut self.tables, id, subtask, attempt);
-                let requests =
-                    start_failure::blame_failed_nodes(&mut self.tables, now, node, id, subtask, out);
-                self.perform(now, requests, out);
+                self.blame_failed_nodes(now, node, id, subtask, out);
                 preemptor::record_successful_start(&mut self.tables, now, id);
                 if self.tables.queue_index.has_preemption() {
                     preemptor::lift_preemption_bar(&mut self.tables, id, subtask, out);
@@ -132,9 +137,7 @@ impl Cluster {
                         outcome,
                         out,
                     );
-                    let requests =
-                        step_failure::maybe_restart_script(&mut self.tables, id, node, outcome, out);
-                    self.perform(now, requests, out);
+                    self.maybe_restart_script(now, id, node, outcome, out);
                 }
 
                 if stopped && outcome == Outcome::Signalled(reconcile::SIGKILL) {
@@ -143,18 +146,13 @@ impl Cluster {
 
                 let mut is_retried = false;
                 if !stopped && outcome.is_start_failure() {
-                    let retry = start_failure::retry_start_on_other_node(&mut self.tables, &end);
-                    is_retried = retry.waits;
-                    self.perform(now, retry.request, out);
+                    is_retried = self.retry_start_on_other_node(now, &end, out);
                 }
                 if !stopped && !is_retried && is_heard {
-                    let request = start_failure::retry_declined_on_other_node(&mut self.tables, &end);
-                    is_retried = request.is_some();
-                    self.perform(now, request, out);
+                    is_retried = self.retry_declined_on_other_node(now, &end, out);
                 }
                 if is_retried {
-                    let requests = reconcile::on_end_reported(&mut self.tables, node, id, (subtask, attempt));
-                    self.perform(now, requests, out);
+                    self.on_end_reported(now, node, id, (subtask, attempt), out);
                     return;
                 }
 
@@ -167,8 +165,7 @@ impl Cluster {
                         if others_save {
                             break;
                         }
-                        let requests = self.preemption.stop_victim(&mut self.tables.effects(out), now, key);
-                        self.perform(now, requests, out);
+                        self.stop_victim(now, key, out);
                         self.tables.pass.request_pass();
                     }
                 }
@@ -187,7 +184,9 @@ impl Cluster {
                     live.last_end = live.last_end.max(last_run);
                     self.reported_end = Some(live.last_end);
                 }
-                self.perform(now, end.node_memory_limit(&self.tables), out);
+                if let Some(limit) = end.node_memory_limit(&self.tables) {
+                    self.step_job(now, id, limit, out);
+                }
                 if usage.footprint != FileFootprint::default() {
                     let footprint = usage.footprint;
                     self.step_job(now, id, JobEvent::Footprint { subtask, attempt, footprint }, out);
@@ -199,11 +198,9 @@ impl Cluster {
                 self.step_job_with_events(now, id, withdrawn.into_iter().chain(ended).chain([yields]), out);
                 self.reported_end = None;
                 if lacks_spool && end.stopped {
-                    let stop = spool_failure::on_node_unusable(&mut self.tables, id, node, out);
-                    self.perform(now, stop, out);
+                    self.on_node_unusable(now, id, node, out);
                 }
-                let requests = reconcile::on_end_reported(&mut self.tables, node, id, (subtask, attempt));
-                self.perform(now, requests, out);
+                self.on_end_reported(now, node, id, (subtask, attempt), out);
             }
             FromStarter::Notice { text } => {
                 if let Some(live) = self.tables.jobs.live_mut(id)

@@ -1,9 +1,7 @@
 //! The scheduler's start after the replay of its journal.
 
-use super::reconcile;
 use crate::cluster::allocations::{allocation, task_allocations};
 use crate::cluster::control::queues;
-use crate::cluster::jobs::gather;
 use crate::cluster::priority::queue_index;
 use crate::cluster::{Cluster, ClusterAction, Tables, moves};
 use dc_model::Tick;
@@ -31,12 +29,10 @@ impl Cluster {
         for array in task_allocations::arrays_with_allocations(&self.tables) {
             self.release_task_allocations(now, array, out);
         }
-        let requests = gather::stop_gathers(&mut self.tables);
-        self.perform(now, requests, out);
+        self.stop_gathers(now, out);
         queue_index::rebuild_queue_index(&mut self.tables, out);
         for id in self.tables.jobs.unreconciled().clone() {
-            let requests = reconcile::abandon_unreported_attempts(&mut self.tables, id, None);
-            self.perform(now, requests, out);
+            self.abandon_unreported_attempts(now, id, None, out);
         }
     }
 }

@@ -2,10 +2,11 @@
 //! the job needs more room than any node has. docs/design/node-states.md has the table.
 
 use super::attempt_end::AttemptEnd;
+use crate::cluster::Cluster;
 use crate::cluster::allocations::allocation;
 use crate::cluster::jobs::step_failure;
-use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, JobKind, NodeId, Tables};
+use dc_model::Tick;
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId};
 use std::collections::BTreeMap;
 
@@ -77,26 +78,6 @@ pub(super) fn excuse_attempt(tables: &mut Tables, end: &AttemptEnd) -> bool {
         && (has_other_nodes || !failures.has_filled_spool)
 }
 
-/// Call when a job has lost the use of a node by its refusal or its spool. A job in a script gets another node for one
-/// that is drained. If that is the script's own and the job has no other, the script runs again elsewhere.
-pub(super) fn on_node_unusable(
-    tables: &mut Tables,
-    id: JobId,
-    node: NodeId,
-    out: &mut Vec<ClusterAction>,
-) -> Option<Request> {
-    if let Some(script) = tables.outer_job(id)
-        && !tables.is_node_in_service(node)
-    {
-        allocation::request_replacement_node(tables, script, node, out);
-        if must_script_move(tables, script, id, node) {
-            step_failure::interrupt_script(tables, id, node, out);
-        }
-    }
-    tables.pass.request_pass();
-    stop_if_out_of_spools(tables, id)
-}
-
 fn must_script_move(tables: &Tables, script: JobId, id: JobId, node: NodeId) -> bool {
     let Some((inner, outer)) = tables.job(id).zip(tables.job(script)) else { return false };
     let placement = tables.placement_of(script, inner.resource_request().parent_task());
@@ -110,13 +91,37 @@ fn must_script_move(tables: &Tables, script: JobId, id: JobId, node: NodeId) -> 
         && tables.nodes.all_live().keys().any(|other| tables.is_node_in_service(*other))
 }
 
-/// Stops a job that has filled a spool, has work that waits, and has no node left. It would wait for ever.
-pub(crate) fn stop_if_out_of_spools(tables: &Tables, id: JobId) -> Option<Request> {
-    let live = tables.jobs.live(id).filter(|live| live.faults().spool_failures.has_filled_spool)?;
-    let job = live.job.as_ref()?;
-    let has_waiting_work = job.unfinished_count() > job.all_running().len();
-    if !has_waiting_work || can_go_on(tables, id, |_| true) {
-        return None;
+impl Cluster {
+    /// Call when a job has lost the use of a node by its refusal or its spool. A job in a script gets another node for one
+    /// that is drained. If that is the script's own and the job has no other, the script runs again elsewhere.
+    pub(crate) fn on_node_unusable(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if let Some(script) = self.tables.outer_job(id)
+            && !self.tables.is_node_in_service(node)
+        {
+            allocation::request_replacement_node(&mut self.tables, script, node, out);
+            if must_script_move(&self.tables, script, id, node) {
+                step_failure::interrupt_script(&mut self.tables, id, node, out);
+            }
+        }
+        self.tables.pass.request_pass();
+        self.stop_if_out_of_spools(now, id, out);
     }
-    Some(Request::StopJob { job: id, reason: StopReason::Error, why: Outcome::SPOOL_FILLED.to_string() })
+
+    /// Stops a job that has filled a spool, has work that waits, and has no node left. It would wait for ever.
+    pub(crate) fn stop_if_out_of_spools(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(job) = self.tables.decoded_job(id) else { return };
+        let has_filled_spool = self.tables.jobs[id].live.faults().spool_failures.has_filled_spool;
+        if has_filled_spool
+            && job.unfinished_count() > job.all_running().len()
+            && !can_go_on(&self.tables, id, |_| true)
+        {
+            self.stop_job(now, id, StopReason::Error, Outcome::SPOOL_FILLED.to_string(), out);
+        }
+    }
 }

@@ -2,9 +2,7 @@
 //! drained once that has happened to several users. docs/design/cluster-states.md has the table.
 
 use super::attempt_end::AttemptEnd;
-use crate::cluster::admission::submit;
 use crate::cluster::preemption::preemptor;
-use crate::cluster::request::Request;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::state::live_job::JobNodeFaults;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, Tables};
@@ -61,14 +59,6 @@ pub(crate) fn unstarted_events(
         events.push(abandoned_end_event(attempt, UNSTARTED_OUTCOME));
     }
     events
-}
-
-/// What follows from an attempt's failure to start.
-#[derive(Default)]
-pub(super) struct StartRetry {
-    /// Whether the subtask waits for another node. Otherwise the failure counts.
-    pub waits: bool,
-    pub request: Option<Request>,
 }
 
 impl Tables {
@@ -153,128 +143,146 @@ pub(crate) fn exclude_node(
     live.faults_mut().suspect_nodes.insert(node, subtask);
 }
 
-/// Tries to move an attempt that failed to start to another node.
-pub(super) fn retry_start_on_other_node(tables: &mut Tables, end: &AttemptEnd) -> StartRetry {
-    let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
-    let Some(entry) = tables.jobs.get(id) else { return StartRetry::default() };
-    let Some(live) = tables.jobs.live(id) else { return StartRetry::default() };
-    let Outcome::NotLaunched { stage, .. } = outcome else { return StartRetry::default() };
-    // A shortage of processes or descriptors is transient, and jobs other than scripts have restarts for it.
-    let is_transient = matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !tables.is_script(id);
-    if is_transient
-        || entry.resource_request.step.is_some()
-        || live.is_at_fault
-        || !tables.is_attempt_current(id, subtask, attempt)
-    {
-        return StartRetry::default();
-    }
-    let has_notice = stage == LaunchStage::Files && !live.faults().last_notice.is_empty();
-    let why = if has_notice { live.faults().last_notice.clone() } else { outcome.to_string() };
-    let is_detached = entry.resource_request.detached;
-    exclude_node(tables, id, node, Some(subtask), why);
-    let live = &tables.jobs[id].live;
-    // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
-    let is_patient = is_detached && !tables.has_preempted_in_vain(id);
-    let is_ready =
-        |other| is_patient || has_free_cores(tables, id, other) || live.node_shares.cores_on(other) > 0;
-    let is_blamed = !live.faults().suspect_nodes.contains_key(&node);
-    if is_blamed || tables.has_enough_other_nodes(id, is_ready) {
-        tables.pass.request_pass();
-        let withdrawn = JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true };
-        let request = Request::step(id, [withdrawn, abandoned_end_event((subtask, attempt), outcome)]);
-        return StartRetry { waits: true, request: Some(request) };
-    }
-    StartRetry { waits: false, request: clear_suspect_nodes(tables, id) }
-}
-
 fn has_free_cores(tables: &Tables, id: JobId, node: NodeId) -> bool {
     let Some(pool) = tables.core_pool_for_job(id, node) else { return false };
     pool.free_count() > 0
 }
 
-/// Moves a subtask that has declined its node to another. Returns `None` if it has not, or none is left.
-pub(super) fn retry_declined_on_other_node(tables: &mut Tables, end: &AttemptEnd) -> Option<Request> {
-    let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
-    let Outcome::Exited(status) = outcome else { return None };
-    let job = tables.jobs.live_mut(id)?.job.as_mut()?;
-    if job.spec().is_gang() || job.spec().options.declining_status != Some(status.into()) {
-        return None;
-    }
-    let declined = job.decline_node(subtask, node.0);
-    let is_left = |other: NodeId| {
-        !declined.contains(&other.0)
-            && tables.core_pool_for_job(id, other).is_some()
-            && tables.meets_constraint(id, other)
-            && tables.suitable_cores(id, other).is_some()
-    };
-    if !tables.nodes.all_live().keys().copied().any(is_left) {
-        return None;
-    }
-    tables.pass.request_pass();
-    Some(Request::step(id, [abandoned_end_event((subtask, attempt), outcome)]))
-}
-
-/// Clears the suspect nodes of a job that starts nowhere, so that its other subtasks may use them again.
-fn clear_suspect_nodes(tables: &mut Tables, id: JobId) -> Option<Request> {
-    let live = &mut tables.jobs[id].live;
-    live.is_at_fault = true;
-    let suspects = std::mem::take(&mut live.faults_mut().suspect_nodes);
-    for (node, failed_subtask) in &suspects {
-        // A node that has refused the whole job stays excluded.
-        if failed_subtask.is_some() {
-            live.faults_mut().refused_by.remove(node);
-        }
-    }
-    tables.pass.request_pass();
-    let events = suspects.into_keys().map(|node| tables.node_usability_event(id, node));
-    Some(Request::step(id, events))
-}
-
-/// Blames the nodes on which a subtask has failed, now that it has started elsewhere.
-pub(crate) fn blame_failed_nodes(
-    tables: &mut Tables,
-    now: Tick,
-    node: NodeId,
-    id: JobId,
-    subtask: SubtaskId,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let Some(entry) = tables.jobs.get_mut(id) else { return requests };
-    let live = &mut entry.live;
-    let uid = entry.uid;
-    let mut blamed = Vec::new();
-    live.is_at_fault = false;
-    if let Some(JobNodeFaults { suspect_nodes, refused_by, .. }) = live.faults.as_deref_mut() {
-        suspect_nodes.retain(|suspect, failed| {
-            let is_proven = *suspect != node && (failed.is_none() || *failed == Some(subtask));
-            if is_proven && refused_by.contains_key(suspect) {
-                blamed.push(*suspect);
-            }
-            !is_proven
-        });
-    }
-    if let Some(live_node) = tables.nodes.live_mut(node) {
-        live_node.blamed_by.remove(&uid);
-    }
-    for node in blamed {
-        // The node may have been forgotten since the failure.
-        let Some(live_node) = tables.nodes.live_mut(node) else { continue };
-        let users = &mut live_node.blamed_by;
-        users.retain(|_, at| now.saturating_sub(*at) < NODE_BLAME_EXPIRY_NS);
-        users.insert(uid, now);
-        if users.len() >= FAILED_USERS_TO_DRAIN_NODE && tables.is_node_in_service(node) {
-            // All users read this reason, and the cause may name a user's file.
-            let reason = format!(
-                "jobs of several users fail to start here and start elsewhere; see dcctl explain {id}"
-            );
-            requests.extend(submit::on_drain(tables, node, true, reason, out));
-        }
-    }
-    requests
-}
-
 impl Cluster {
+    /// Tries to move an attempt that failed to start to another node.
+    pub(super) fn retry_start_on_other_node(
+        &mut self,
+        now: Tick,
+        end: &AttemptEnd,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
+        let Some(entry) = self.tables.jobs.get(id) else { return false };
+        let live = &entry.live;
+        let Outcome::NotLaunched { stage, .. } = outcome else { return false };
+        // A shortage of processes or descriptors is transient, and jobs other than scripts have restarts for it.
+        let is_transient =
+            matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !self.tables.is_script(id);
+        if is_transient
+            || entry.resource_request.step.is_some()
+            || live.is_at_fault
+            || !self.tables.is_attempt_current(id, subtask, attempt)
+        {
+            return false;
+        }
+        let has_notice = stage == LaunchStage::Files && !live.faults().last_notice.is_empty();
+        let why = if has_notice { live.faults().last_notice.clone() } else { outcome.to_string() };
+        let is_detached = entry.resource_request.detached;
+        exclude_node(&mut self.tables, id, node, Some(subtask), why);
+        let live = &self.tables.jobs[id].live;
+        // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
+        let is_patient = is_detached && !self.tables.has_preempted_in_vain(id);
+        let is_ready = |other| {
+            is_patient || has_free_cores(&self.tables, id, other) || live.node_shares.cores_on(other) > 0
+        };
+        let is_blamed = !live.faults().suspect_nodes.contains_key(&node);
+        if is_blamed || self.tables.has_enough_other_nodes(id, is_ready) {
+            self.tables.pass.request_pass();
+            let withdrawn = JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true };
+            self.step_job_with_events(
+                now,
+                id,
+                [withdrawn, abandoned_end_event((subtask, attempt), outcome)],
+                out,
+            );
+            return true;
+        }
+        self.clear_suspect_nodes(now, id, out);
+        false
+    }
+
+    /// Moves a subtask that has declined its node to another. Returns `None` if it has not, or none is left.
+    pub(super) fn retry_declined_on_other_node(
+        &mut self,
+        now: Tick,
+        end: &AttemptEnd,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let AttemptEnd { id, node, subtask, attempt, outcome, .. } = *end;
+        let Outcome::Exited(status) = outcome else { return false };
+        let Some(job) = &mut self.tables.jobs[id].live.job else { return false };
+        if job.spec().is_gang() || job.spec().options.declining_status != Some(status.into()) {
+            return false;
+        }
+        let declined = job.decline_node(subtask, node.0);
+        let is_left = |other: NodeId| {
+            !declined.contains(&other.0)
+                && self.tables.core_pool_for_job(id, other).is_some()
+                && self.tables.meets_constraint(id, other)
+                && self.tables.suitable_cores(id, other).is_some()
+        };
+        if !self.tables.nodes.all_live().keys().copied().any(is_left) {
+            return false;
+        }
+        self.tables.pass.request_pass();
+        self.step_job(now, id, abandoned_end_event((subtask, attempt), outcome), out);
+        true
+    }
+
+    /// Clears the suspect nodes of a job that starts nowhere, so that its other subtasks may use them again.
+    fn clear_suspect_nodes(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let live = &mut self.tables.jobs[id].live;
+        live.is_at_fault = true;
+        let suspects = std::mem::take(&mut live.faults_mut().suspect_nodes);
+        for (node, failed_subtask) in &suspects {
+            // A node that has refused the whole job stays excluded.
+            if failed_subtask.is_some() {
+                live.faults_mut().refused_by.remove(node);
+            }
+        }
+        self.tables.pass.request_pass();
+        let events =
+            Vec::from_iter(suspects.into_keys().map(|node| self.tables.node_usability_event(id, node)));
+        self.step_job_with_events(now, id, events, out);
+    }
+
+    /// Blames the nodes on which a subtask has failed, now that it has started elsewhere.
+    pub(crate) fn blame_failed_nodes(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        subtask: SubtaskId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(entry) = self.tables.jobs.get_mut(id) else { return };
+        let live = &mut entry.live;
+        let uid = entry.uid;
+        let mut blamed = Vec::new();
+        live.is_at_fault = false;
+        if let Some(JobNodeFaults { suspect_nodes, refused_by, .. }) = live.faults.as_deref_mut() {
+            suspect_nodes.retain(|suspect, failed| {
+                let is_proven = *suspect != node && (failed.is_none() || *failed == Some(subtask));
+                if is_proven && refused_by.contains_key(suspect) {
+                    blamed.push(*suspect);
+                }
+                !is_proven
+            });
+        }
+        if let Some(live_node) = self.tables.nodes.live_mut(node) {
+            live_node.blamed_by.remove(&uid);
+        }
+        for node in blamed {
+            // The node may have been forgotten since the failure.
+            let Some(live_node) = self.tables.nodes.live_mut(node) else { continue };
+            let users = &mut live_node.blamed_by;
+            users.retain(|_, at| now.saturating_sub(*at) < NODE_BLAME_EXPIRY_NS);
+            users.insert(uid, now);
+            if users.len() >= FAILED_USERS_TO_DRAIN_NODE && self.tables.is_node_in_service(node) {
+                // All users read this reason, and the cause may name a user's file.
+                let reason = format!(
+                    "jobs of several users fail to start here and start elsewhere; see dcctl explain {id}"
+                );
+                self.on_drain(now, node, true, reason, out);
+            }
+        }
+    }
+
     /// Handles a node's refusal of a job. The node is not asked again until its dcd restarts or it is resumed.
     pub(crate) fn on_node_refused_job(
         &mut self,
@@ -294,7 +302,6 @@ impl Cluster {
             self.step_job_with_events(now, id, events, out);
         }
         self.lose_starter(now, id, node, out);
-        let stop = super::spool_failure::on_node_unusable(&mut self.tables, id, node, out);
-        self.perform(now, stop, out);
+        self.on_node_unusable(now, id, node, out);
     }
 }

@@ -1,8 +1,8 @@
 //! When occupancies end, and what is kept from other jobs until then.
 
 use super::table::{LiveOccupancy, OccupancyKey};
+use crate::cluster::Cluster;
 use crate::cluster::occupancy::{begin, listing};
-use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, NodeId, RunId, Tables};
 use dc_job::cost::mul_div;
 use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyRecord};
@@ -78,30 +78,6 @@ pub(crate) fn record_status_for_epilogs(
             live.failed_subtask = Some(subtask);
         }
     }
-}
-
-/// Sends the orders for occupancies that have begun, grown or ended. Older ones go first, since a node delays a
-/// prolog only for the epilogs that it knows to be due.
-pub(crate) fn send_occupancy_orders(tables: &mut Tables, out: &mut Vec<ClusterAction>) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let begins = std::mem::take(&mut tables.occupancies.unsent_begins);
-    let ends = std::mem::take(&mut tables.occupancies.unsent_ends);
-    for &key in begins.union(&ends) {
-        if ends.contains(&key)
-            && let Some(live) = tables.occupancies.get(key)
-            && !live.is_known_to_node
-        {
-            requests.extend(forget_occupancy(tables, key, out));
-            continue;
-        }
-        if begins.contains(&key) {
-            send_occupancy_begin(tables, key, out);
-        }
-        if ends.contains(&key) {
-            send_occupancy_end(tables, key, out);
-        }
-    }
-    requests
 }
 
 /// Whether an occupant has left a node whose epilog is due. An epilog that waits for a job of the present run does not
@@ -194,41 +170,59 @@ fn jobs_of_task_on(tables: &Tables, occupant: RunId, node: NodeId) -> Vec<JobId>
     found
 }
 
-/// The node keeps a failure until its drain is durable, and would report it to a restarted scheduler.
-pub(super) fn on_epilog_ended(
-    tables: &mut Tables,
-    key: OccupancyKey,
-    out: &mut Vec<ClusterAction>,
-) -> Option<Request> {
-    let live = tables.occupancies.get(key)?;
-    if live.has_failed && !tables.journal.is_all_durable() {
-        tables.occupancies.awaiting_drain.push(tables.journal.seq(), key);
-        tables.journal.request_sync(out);
-        return None;
+impl Cluster {
+    /// Sends the orders for occupancies that have begun, grown or ended. Older ones go first, since a node delays a
+    /// prolog only for the epilogs that it knows to be due.
+    pub(crate) fn send_occupancy_orders(&mut self, out: &mut Vec<ClusterAction>) {
+        let begins = std::mem::take(&mut self.tables.occupancies.unsent_begins);
+        let ends = std::mem::take(&mut self.tables.occupancies.unsent_ends);
+        for &key in begins.union(&ends) {
+            if ends.contains(&key)
+                && let Some(live) = self.tables.occupancies.get(key)
+                && !live.is_known_to_node
+            {
+                self.forget_occupancy(key, out);
+                continue;
+            }
+            if begins.contains(&key) {
+                send_occupancy_begin(&mut self.tables, key, out);
+            }
+            if ends.contains(&key) {
+                send_occupancy_end(&mut self.tables, key, out);
+            }
+        }
     }
-    forget_occupancy(tables, key, out)
-}
 
-pub(super) fn forget_drained_occupancies(tables: &mut Tables, out: &mut Vec<ClusterAction>) -> Vec<Request> {
-    let mut requests = Vec::new();
-    while let Some(key) = tables.occupancies.awaiting_drain.pop_durable(&tables.journal) {
-        requests.extend(forget_occupancy(tables, key, out));
+    /// The node keeps a failure until its drain is durable, and would report it to a restarted scheduler.
+    pub(crate) fn on_epilog_ended(&mut self, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.tables.occupancies.get(key) else { return };
+        if live.has_failed && !self.tables.journal.is_all_durable() {
+            self.tables.occupancies.awaiting_drain.push(self.tables.journal.seq(), key);
+            self.tables.journal.request_sync(out);
+            return;
+        }
+        self.forget_occupancy(key, out);
     }
-    requests
-}
 
-fn forget_occupancy(tables: &mut Tables, key: OccupancyKey, out: &mut Vec<ClusterAction>) -> Option<Request> {
-    let (node, number) = key;
-    let live = tables.occupancies.remove(key)?;
-    if let Some(live_node) = tables.nodes.live_mut(node) {
-        live_node.cores.release(&live.kept.cores, live.kept.mem_bytes);
+    pub(crate) fn forget_drained_occupancies(&mut self, out: &mut Vec<ClusterAction>) {
+        while let Some(key) = self.tables.occupancies.awaiting_drain.pop_durable(&self.tables.journal) {
+            self.forget_occupancy(key, out);
+        }
     }
-    if !live.is_known_to_node && tables.occupancies.is_tracked(node) {
-        // This occupancy had no hooks, so it has not outlasted an earlier one of the same cores.
-        listing::keep_for_due_epilogs(tables, node);
+
+    fn forget_occupancy(&mut self, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
+        let (node, number) = key;
+        let Some(live) = self.tables.occupancies.remove(key) else { return };
+        if let Some(live_node) = self.tables.nodes.live_mut(node) {
+            live_node.cores.release(&live.kept.cores, live.kept.mem_bytes);
+        }
+        if !live.is_known_to_node && self.tables.occupancies.is_tracked(node) {
+            // This occupancy had no hooks, so it has not outlasted an earlier one of the same cores.
+            listing::keep_for_due_epilogs(&mut self.tables, node);
+        }
+        self.tables.update_free_node(node);
+        self.tables.pass.request_pass();
+        out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });
+        self.dependencies.on_occupancy_over(&self.tables, live.occupant().job);
     }
-    tables.update_free_node(node);
-    tables.pass.request_pass();
-    out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });
-    Some(Request::OccupancyOver(live.occupant().job))
 }

@@ -391,7 +391,6 @@ impl Cluster {
             events.extend(release_of_task(&self.tables, id, subtask));
             self.step_job_with_events(now, id, events, out);
         }
-        let requests = end::forget_drained_occupancies(&mut self.tables, out);
-        self.perform(now, requests, out);
+        self.forget_drained_occupancies(out);
     }
 }

@@ -2,7 +2,7 @@
 //! either daemon are the same case.
 
 use super::table::OccupancyKey;
-use crate::cluster::occupancy::{begin, end};
+use crate::cluster::occupancy::begin;
 use crate::cluster::preemption::preemptor;
 use crate::cluster::{Cluster, ClusterAction, NodeId, RunId, Tables};
 use dc_model::Tick;
@@ -108,8 +108,7 @@ impl Cluster {
             occupants.push(live.occupant());
             let has_prolog_failed = live.phase == OccupancyPhase::Running && live.has_failed;
             if live.phase == OccupancyPhase::Done {
-                let request = end::on_epilog_ended(&mut self.tables, key, out);
-                self.perform(now, request, out);
+                self.on_epilog_ended(key, out);
             } else if live.held.is_empty() {
                 // A scheduler that has died may have lost its record of this failure.
                 if has_prolog_failed {

@@ -109,8 +109,7 @@ impl Cluster {
             }
             OccupancyPhase::Running => self.on_prolog_failed(now, node, occupant, &state.failure, out),
             OccupancyPhase::Done => {
-                let request = end::on_epilog_ended(&mut self.tables, (node, number), out);
-                self.perform(now, request, out);
+                self.on_epilog_ended((node, number), out);
             }
             OccupancyPhase::Prolog | OccupancyPhase::Epilog => {}
         }

@@ -4,7 +4,6 @@
 mod plan;
 
 use crate::cluster::query::status::display_duration;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Refusal, Tables};
 use dc_model::Tick;
 use dc_model::cluster::control::{ControlRecord, PowerState};
@@ -171,38 +170,6 @@ impl PowerSaving {
         self.provider_of.keys().filter_map(|name| tables.node_by_name(name)).collect()
     }
 
-    /// Starts or stops a node if that is due. `is_wanted` says whether a waiting job needs it.
-    pub(crate) fn advance_node_power(
-        &mut self,
-        tables: &Tables,
-        now: Tick,
-        node: NodeId,
-        is_wanted: bool,
-    ) -> Vec<Request> {
-        let Some(provider) = self.provider_of(tables, node) else { return Vec::new() };
-        let state = tables.durable.control.power_of(node);
-        let subtasks_done = match tables.nodes.live(node) {
-            Some(live) => live.subtasks_done,
-            None => 0,
-        };
-        let restarted = PowerTimer { since: now, subtasks_done };
-        let is_busy = state == PowerState::On && must_stay_on(tables, node);
-        let timer = self.timers.entry(node).or_insert(restarted);
-        if is_busy || timer.subtasks_done != subtasks_done {
-            *timer = restarted;
-        }
-        let facts = PowerFacts {
-            elapsed_ns: now.saturating_sub(timer.since),
-            is_running: tables.is_node_ready(node) && !tables.is_node_silent(now, node),
-            is_wanted,
-        };
-        let Some((next, commands)) = self.providers[provider].transition(state, facts) else {
-            return Vec::new();
-        };
-        self.timers.insert(node, restarted);
-        self.set_power_state(tables, node, provider, next, commands)
-    }
-
     /// Remembers the planned nodes that take no work yet, for the jobs' pending reasons.
     pub(crate) fn set_awaited_nodes(
         &mut self,
@@ -237,50 +204,6 @@ impl PowerSaving {
             return Ok(());
         };
         Err(format!("{} {why}", tables.node_name(node)).into())
-    }
-
-    pub(crate) fn on_power_order(&mut self, tables: &Tables, node: NodeId, is_on: bool) -> Vec<Request> {
-        let Some(provider) = self.provider_of(tables, node) else { return Vec::new() };
-        if self.check_power_order(tables, node, is_on).is_err() {
-            return Vec::new();
-        }
-        let (next, command) = match tables.durable.control.power_of(node) {
-            PowerState::Off if is_on => (PowerState::Starting, ProviderCommand::Start),
-            PowerState::On | PowerState::Starting if !is_on => (PowerState::Stopping, ProviderCommand::Stop),
-            _ => return Vec::new(),
-        };
-        self.timers.remove(&node);
-        self.set_power_state(tables, node, provider, next, &[command])
-    }
-
-    fn set_power_state(
-        &self,
-        tables: &Tables,
-        node: NodeId,
-        provider: usize,
-        state: PowerState,
-        commands: &[ProviderCommand],
-    ) -> Vec<Request> {
-        let mut requests = Vec::new();
-        if commands.contains(&ProviderCommand::StartFailed)
-            && tables.durable.nodes[&node].drain_reason.is_none()
-        {
-            let PowerRules { name, start_timeout_ns, .. } = &self.providers[provider];
-            let timeout = display_duration(*start_timeout_ns);
-            let reason =
-                format!("{START_FAILURE_PREFIX}no dcd within {timeout} (start_timeout of provider {name})");
-            requests.push(Request::DrainNode { node, reason });
-        }
-        if state == PowerState::Off {
-            // A node that has lost its power does not close its connection.
-            requests.push(Request::LoseNodeIfGoingDown(node));
-        }
-        requests.push(Request::RecordControl(ControlRecord::Power { node, state }));
-        for &command in commands {
-            requests.push(Request::RunProvider { provider, command, node });
-        }
-        requests.push(Request::UpdateNode(node));
-        requests
     }
 
     pub(crate) fn power_text(&self, tables: &Tables, node: NodeId) -> Option<String> {
@@ -349,6 +272,87 @@ fn record_power_state(effects: &mut Effects<'_>, node: NodeId, state: PowerState
 }
 
 impl Cluster {
+    /// Starts or stops a node if that is due. `is_wanted` says whether a waiting job needs it.
+    pub(crate) fn advance_node_power(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        is_wanted: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(provider) = self.power.provider_of(&self.tables, node) else { return };
+        let state = self.tables.durable.control.power_of(node);
+        let subtasks_done = match self.tables.nodes.live(node) {
+            Some(live) => live.subtasks_done,
+            None => 0,
+        };
+        let restarted = PowerTimer { since: now, subtasks_done };
+        let is_busy = state == PowerState::On && must_stay_on(&self.tables, node);
+        let timer = self.power.timers.entry(node).or_insert(restarted);
+        if is_busy || timer.subtasks_done != subtasks_done {
+            *timer = restarted;
+        }
+        let facts = PowerFacts {
+            elapsed_ns: now.saturating_sub(timer.since),
+            is_running: self.tables.is_node_ready(node) && !self.tables.is_node_silent(now, node),
+            is_wanted,
+        };
+        let Some((next, commands)) = self.power.providers[provider].transition(state, facts) else {
+            return;
+        };
+        self.power.timers.insert(node, restarted);
+        self.set_power_state(now, node, provider, next, commands, out);
+    }
+
+    pub(crate) fn on_power_order(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        is_on: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(provider) = self.power.provider_of(&self.tables, node) else { return };
+        if self.power.check_power_order(&self.tables, node, is_on).is_err() {
+            return;
+        }
+        let (next, command) = match self.tables.durable.control.power_of(node) {
+            PowerState::Off if is_on => (PowerState::Starting, ProviderCommand::Start),
+            PowerState::On | PowerState::Starting if !is_on => (PowerState::Stopping, ProviderCommand::Stop),
+            _ => return,
+        };
+        self.power.timers.remove(&node);
+        self.set_power_state(now, node, provider, next, &[command], out);
+    }
+
+    fn set_power_state(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        provider: usize,
+        state: PowerState,
+        commands: &[ProviderCommand],
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if commands.contains(&ProviderCommand::StartFailed)
+            && self.tables.durable.nodes[&node].drain_reason.is_none()
+        {
+            let PowerRules { name, start_timeout_ns, .. } = &self.power.providers[provider];
+            let timeout = display_duration(*start_timeout_ns);
+            let reason =
+                format!("{START_FAILURE_PREFIX}no dcd within {timeout} (start_timeout of provider {name})");
+            self.on_drain(now, node, true, reason, out);
+        }
+        if state == PowerState::Off {
+            // A node that has lost its power does not close its connection.
+            self.lose_node_if_going_down(now, node, out);
+        }
+        self.tables.record_control(ControlRecord::Power { node, state }, out);
+        for &command in commands {
+            self.power.queue_command(&mut self.tables.effects(out), provider, command, node);
+        }
+        self.update_node(now, node, out);
+    }
+
     /// Registers a provider of the kind "command". Call before [`crate::cluster::ClusterEvent::Start`].
     pub fn add_command_provider(&mut self, rules: PowerRules) {
         self.power.add_provider(rules);

@@ -97,6 +97,15 @@ impl PreemptionVictim {
     }
 }
 
+/// Work that is to save and stop.
+#[derive(Debug)]
+pub(crate) struct NewVictim {
+    pub key: Target,
+    pub nodes: BTreeSet<NodeId>,
+    pub cause: VictimCause,
+    pub grace_end: Tick,
+}
+
 impl PreemptionState {
     pub fn victims(&self) -> &Victims {
         &self.victims

@@ -2,9 +2,10 @@
 //! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
 //! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
-use crate::cluster::request::Request;
+use crate::cluster::Cluster;
 use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_job::job::{JobEvent, JobPhase, SubtaskPhase};
+use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::stored::StoredFormat;
 use dc_model::{Attempt, SubtaskId, layouts};
@@ -153,33 +154,6 @@ pub(crate) fn on_step_subscribed(tables: &mut Tables, id: JobId, out: &mut Vec<C
     }
 }
 
-/// Cancels tasks of an array. For running tasks only the request is journalled: their nodes report whether the
-/// signal came in time.
-pub(crate) fn cancel_tasks(
-    tables: &mut Tables,
-    id: JobId,
-    subtasks: Vec<SubtaskId>,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut notes = Vec::new();
-    if let Some(view) = tables.job(id)
-        && let Some(job) = view.job()
-        && view.phase() == JobPhase::Running
-    {
-        for &subtask in &subtasks {
-            if let Some(entry) = job.durable().subtasks.get(subtask.index())
-                && entry.phase == SubtaskPhase::Computing
-            {
-                notes.push(StopNote::Cancelled { subtask, attempt: entry.attempt });
-            }
-        }
-    }
-    for note in notes {
-        tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
-    }
-    vec![Request::step(id, [JobEvent::Cancel { subtasks }])]
-}
-
 /// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
 /// whole job.
 pub(crate) fn record_ended_before_preemption(
@@ -192,5 +166,35 @@ pub(crate) fn record_ended_before_preemption(
     if view.preemptions().is_preemption_open(of) {
         let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
         tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
+    }
+}
+
+impl Cluster {
+    /// Cancels tasks of an array. For running tasks only the request is journalled: their nodes report whether the
+    /// signal came in time.
+    pub(crate) fn cancel_tasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtasks: Vec<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let mut notes = Vec::new();
+        if let Some(view) = self.tables.job(id)
+            && let Some(job) = view.job()
+            && view.phase() == JobPhase::Running
+        {
+            for &subtask in &subtasks {
+                if let Some(entry) = job.durable().subtasks.get(subtask.index())
+                    && entry.phase == SubtaskPhase::Computing
+                {
+                    notes.push(StopNote::Cancelled { subtask, attempt: entry.attempt });
+                }
+            }
+        }
+        for note in notes {
+            self.tables.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
+        }
+        self.step_job(now, id, JobEvent::Cancel { subtasks }, out);
     }
 }

@@ -5,12 +5,12 @@ use super::claims::{PreemptionClaim, VictimCause, VictimStage, VictimStopGroup};
 use super::preemptor::PreemptionScope;
 use super::units::{PreemptibleUnit, preemptible_units_of_job};
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
+use crate::cluster::preemption::claims::NewVictim;
 use crate::cluster::preemption::claims::Victims;
 use crate::cluster::preemption::{claims, unsaved_work, what_if};
 use crate::cluster::priority::limit_table::JobGroup;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::priority::site_policy::PreemptionClass;
-use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses;
 use crate::cluster::{JobId, JobView, NodeId, Tables, Target};
 use dc_job::cost::mul_div;
@@ -61,14 +61,14 @@ impl Tables {
 }
 
 /// Chooses preemption victims for the job being scheduled and claims their cores, if that lets it start. Returns
-/// the requests that add them, or `None`. `examined` counts the running work that was looked at.
+/// the added that add them, or `None`. `examined` counts the running work that was looked at.
 pub(crate) fn preempt_for_job(
     tables: &mut Tables,
     known: &Victims,
     priority_key: PriorityKey,
     scope: PreemptionScope,
     examined: &mut usize,
-) -> Option<Vec<Request>> {
+) -> Option<Vec<NewVictim>> {
     let id = priority_key.id;
     // The job's own backfill reservation is no obstacle to it.
     let own = tables.pass.take_backfill_reservation(id);
@@ -97,7 +97,7 @@ pub(crate) fn preempt_for_job(
         plan = minimal_victims(tables, id, 1, &leaving, &plan.chosen);
     }
     let VictimPlan { chosen, slots } = plan;
-    let mut requests = Vec::new();
+    let mut added = Vec::new();
     let mut victims = BTreeSet::new();
     let in_the_way = leaving.iter().filter(|unit| unit.is_on_nodes_of(&slots));
     for unit in in_the_way.chain(chosen) {
@@ -107,7 +107,7 @@ pub(crate) fn preempt_for_job(
                 let cause = VictimCause::Preemptor(id);
                 let grace_ns = tables.preempt_grace_ns(key.job);
                 let grace_end = tables.queue_index.now().saturating_add(grace_ns);
-                requests.push(Request::AddVictim { key, nodes: unit.nodes(), cause, grace_end });
+                added.push(NewVictim { key, nodes: unit.nodes(), cause, grace_end });
             }
         }
     }
@@ -122,7 +122,7 @@ pub(crate) fn preempt_for_job(
     let is_partial = cores < wanted_cores;
     tables.pass.add_claim(PreemptionClaim { priority_key, claimed, runs, victims, stop_group, is_partial });
     licenses::claim_licenses(tables, id, 0);
-    Some(requests)
+    Some(added)
 }
 
 /// Whether the job being scheduled could still start if its victims took all their time. They would otherwise stop in

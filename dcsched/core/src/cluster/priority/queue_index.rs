@@ -16,7 +16,6 @@ use super::policy::{SECOND_NS, SchedulingPolicy, SiteCalendar};
 use super::site_policy::SitePolicy;
 use crate::cluster::control::queues;
 use crate::cluster::nearness::NodeMap;
-use crate::cluster::request::Request;
 use crate::cluster::scheduling::licenses::{LicenseClaim, LicenseUsage};
 use crate::cluster::tables::job_map::JobMap;
 use crate::cluster::{ClusterAction, JobId, Tables};
@@ -405,8 +404,8 @@ pub(crate) fn on_policy_changed(
     policy: SchedulingPolicy,
     calendar: SiteCalendar,
     out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
+) -> Vec<JobId> {
+    let mut reindexed = Vec::new();
     if policy != *tables.queue_index.policy() {
         fair_share::save_all_usage(tables, out);
         tables.jobs.mark_all_changed(tables.queue_index.jobs.ids());
@@ -427,18 +426,12 @@ pub(crate) fn on_policy_changed(
         }
         rebuild_queue_index(tables, out);
         tables.queue_index.keep_waiting_times(&old);
-        let jobs: Vec<_> = tables.queue_index.jobs.ids().collect();
-        for id in jobs {
-            if tables.policy_hold_reason(id).is_some() {
-                requests.push(Request::HoldBackIfWaiting(id));
-            }
-            requests.push(Request::RecheckHeldJob(id));
-        }
+        reindexed.extend(tables.queue_index.jobs.ids());
     }
     tables.queue_index.site.set_calendar(calendar);
     tables.queue_index.next_pass = 0;
     queues::update_stopped_queues(tables, out);
-    requests
+    reindexed
 }
 
 /// Rebuilds the queue index from all unfinished jobs. The first job of each subqueue keeps its waiting time since

@@ -9,7 +9,6 @@ use super::unequal_nodes::LayoutSearch;
 use super::{backfill, gres, placement, unequal_nodes};
 use crate::cluster::nearness::NodeRoom;
 use crate::cluster::query::wording::count;
-use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
 use crate::cluster::{JobId, NodeId, Tables};
 use dc_job::auto_cores::max_ranks_on_node;
@@ -356,7 +355,7 @@ pub(super) fn place_gang(
     request: &NodeRequest,
     demand: CoreDemand,
     scan_budget: &mut u32,
-) -> (PlacementResult, Option<Request>) {
+) -> (PlacementResult, Option<Vec<JobEvent>>) {
     let Some(job) = tables.decoded_job(id) else { return (PlacementResult::NoFit, None) };
     let shared = tables.oversubscribed_layout(id, request);
     let (mut spread, request) = match &shared {
@@ -371,8 +370,8 @@ pub(super) fn place_gang(
         if let Some(node) = single_node
             && LayoutSearch::new(tables).may_use_one_node(id, job.spec())
         {
-            let (_, step) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
-            return (PlacementResult::Placed, step);
+            let (_, events) = placement::assign_cores(tables, now, id, node, demand.piece, request, demand);
+            return (PlacementResult::Placed, events);
         }
         if let Some(spread) = &mut spread {
             found = tables.spread_on_first_nodes(id, request, spread, layout.is_some(), scan_budget);
@@ -394,7 +393,7 @@ pub(super) fn place_gang(
     if let Some((shape, nodes)) = found {
         let memory = RankMemory::of_gang(job.spec(), &shape);
         let events = take_gang_shares(tables, now, id, memory, &nodes, layout.as_deref().unwrap_or_default());
-        return (PlacementResult::Placed, Some(Request::step(id, events)));
+        return (PlacementResult::Placed, Some(events));
     }
     if let Some((on_its_nodes, whole)) = LayoutSearch::new(tables).reservation_for_cpu_map(id, request) {
         backfill::reserve_for_backfill(tables, id, &on_its_nodes, whole);

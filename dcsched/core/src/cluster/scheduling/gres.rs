@@ -3,9 +3,9 @@
 
 use super::placement;
 use crate::cluster::query::wording::there_are;
-use crate::cluster::request::Request;
 use crate::cluster::{JobId, JobSubmission, NodeId, RunId, Tables};
 use dc_job::core_pool::RankPlacement;
+use dc_job::job::JobEvent;
 use dc_job::job::{CoreDemand, Job, JobSpec};
 use dc_job::node_pool::NodeCorePool;
 use dc_model::{CpuSet, GresCounts, GresDevice, Tick};
@@ -176,7 +176,7 @@ pub(super) fn assign_gres_shares(
     node: NodeId,
     count: u32,
     demand: CoreDemand,
-) -> Request {
+) -> Vec<JobEvent> {
     let piece = demand.piece.max(1);
     let ranks = tables.ranks_per_piece(id, demand);
     let mut events = Vec::new();
@@ -187,5 +187,5 @@ pub(super) fn assign_gres_shares(
             events.extend(share_events);
         }
     }
-    Request::step(id, events)
+    events
 }

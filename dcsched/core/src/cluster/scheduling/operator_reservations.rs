@@ -2,6 +2,7 @@
 //! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
 //! makes.
 
+use crate::cluster::Cluster;
 use crate::cluster::control::tasks;
 use crate::cluster::priority::limit_table::JobMembership;
 use crate::cluster::priority::multifactor::PriorityKey;
@@ -9,7 +10,6 @@ use crate::cluster::priority::pending_queues::Subqueue;
 use crate::cluster::priority::policy::{
     AllowList, MaintenanceWindow, SECOND_NS, SchedulingPolicy, SiteCalendar,
 };
-use crate::cluster::request::Request;
 use crate::cluster::{ClusterAction, JobId, Tables};
 use dc_model::cluster::PolicyRequest;
 use dc_model::cluster::control::TaskChange;
@@ -142,35 +142,32 @@ fn time_out_running_tasks(tables: &mut Tables, now: Tick, id: JobId, out: &mut V
     }
 }
 
-/// Stops the jobs of reservations that are over, as at a time limit.
-pub(crate) fn stop_jobs_of_ended_reservations(
-    tables: &mut Tables,
-    now: Tick,
-    out: &mut Vec<ClusterAction>,
-) -> Vec<Request> {
-    let mut requests = Vec::new();
-    while let Some((end, at)) = tables.next_reservation_end()
-        && end <= now
-    {
-        let why = format!(
-            "stopped at the end of reservation {}",
-            tables.queue_index.policy().operator_reservations[at].name
-        );
-        let jobs: Vec<JobId> = tables
-            .queue_index
-            .jobs_in_reservations()
-            .range((at, JobId::MIN)..(at + 1, JobId::MIN))
-            .map(|(_, id)| *id)
-            .collect();
-        for id in jobs {
-            tables.queue_index.remove_from_reservation(at, id);
-            if tables.is_scheduled_per_task(id) {
-                time_out_running_tasks(tables, now, id, out);
-                continue;
+impl Cluster {
+    /// Stops the jobs of reservations that are over, as at a time limit.
+    pub(crate) fn stop_jobs_of_ended_reservations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        while let Some((end, at)) = self.tables.next_reservation_end()
+            && end <= now
+        {
+            let why = format!(
+                "stopped at the end of reservation {}",
+                self.tables.queue_index.policy().operator_reservations[at].name
+            );
+            let jobs: Vec<JobId> = self
+                .tables
+                .queue_index
+                .jobs_in_reservations()
+                .range((at, JobId::MIN)..(at + 1, JobId::MIN))
+                .map(|(_, id)| *id)
+                .collect();
+            for id in jobs {
+                self.tables.queue_index.remove_from_reservation(at, id);
+                if self.tables.is_scheduled_per_task(id) {
+                    time_out_running_tasks(&mut self.tables, now, id, out);
+                    continue;
+                }
+                self.stop_job(now, id, StopReason::TimeLimit, why.clone(), out);
+                self.free_allocation(now, id, StopReason::TimeLimit, out);
             }
-            requests.push(Request::StopJob { job: id, reason: StopReason::TimeLimit, why: why.clone() });
-            requests.push(Request::FreeAllocation { job: id, reason: StopReason::TimeLimit });
         }
     }
-    requests
 }

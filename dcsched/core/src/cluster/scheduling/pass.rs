@@ -5,7 +5,7 @@ use super::eligibility::{AwaitedLimits, BlockedScope, JobEligibility, PromisedUs
 use super::placement::PlacementResult;
 use super::{eligibility, licenses};
 use crate::cluster::allocations::replacement;
-use crate::cluster::jobs::{early_gather, step};
+use crate::cluster::jobs::step;
 use crate::cluster::moves::{ahead, gaps};
 use crate::cluster::preemption::claims::VictimStage;
 use crate::cluster::preemption::preemptor::PreemptionScope;
@@ -117,14 +117,15 @@ impl Cluster {
         self.tables.pass.check_deadline(now);
         if self.tables.pass.is_due() && self.tables.journal.has_disk_space() {
             self.move_jobs_at_gap_ends(now, out);
-            let requests = self.moves.move_jobs_off_drained_nodes(
+            let leaving = self.moves.move_jobs_off_drained_nodes(
                 &mut self.tables.effects(out),
                 now,
                 self.preemption.victims(),
             );
-            self.perform(now, requests, out);
-            let requests = early_gather::check_early_gathers(&mut self.tables, now);
-            self.perform(now, requests, out);
+            for victim in leaving {
+                self.add_victim(now, victim, out);
+            }
+            self.check_early_gathers(now, out);
         }
         self.advance_preemption_victims(now, out);
         // A second pass for cores that jobs released during the first.
@@ -151,8 +152,9 @@ impl Cluster {
             {
                 continue;
             }
-            let requests = gaps::check_gap_end(&mut self.tables, now, key, out);
-            self.perform(now, requests, out);
+            if let Some(victim) = gaps::check_gap_end(&mut self.tables, now, key, out) {
+                self.add_victim(now, victim, out);
+            }
         }
     }
 
@@ -371,10 +373,10 @@ impl Cluster {
         if scope == PreemptionScope::Nothing || self.tables.is_client_absent(priority_key.id) {
             return false;
         }
-        let mut requests = None;
+        let mut added = None;
         let attracting = self.tables.open_attracting_reservations(priority_key);
         for reservation in attracting.into_iter().map(Some).chain([None]) {
-            if requests.is_some()
+            if added.is_some()
                 || set_eligibility(&mut self.tables, priority_key, &mut BTreeSet::new()).is_err()
             {
                 break;
@@ -383,11 +385,13 @@ impl Cluster {
                 self.tables.pass.enter_reservation(reservation);
             }
             let known = self.preemption.victims();
-            requests =
+            added =
                 victims::preempt_for_job(&mut self.tables, known, priority_key, scope, &mut search.examined);
         }
-        let has_claim = requests.is_some();
-        self.perform(now, requests.unwrap_or_default(), out);
+        let has_claim = added.is_some();
+        for victim in added.into_iter().flatten() {
+            self.add_victim(now, victim, out);
+        }
         self.tables.pass.end_turn();
         search.failed_searches += usize::from(!has_claim);
         let delay_ns = (search.examined / VICTIM_SEARCH_DELAY_ITEMS) as u64 * VICTIM_SEARCH_DELAY_NS;

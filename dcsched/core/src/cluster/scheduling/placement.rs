@@ -7,10 +7,8 @@ use super::unequal_nodes::LayoutSearch;
 use super::{backfill, eligibility, features, gang, gres, licenses, unequal_nodes};
 use crate::cluster::admission::multi_queue;
 use crate::cluster::allocations::allocation;
-use crate::cluster::jobs::step;
 use crate::cluster::priority::charge::gpus_milli;
 use crate::cluster::priority::held_resources::count_gpus;
-use crate::cluster::request::Request;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::node_shares::NodeShare;
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -40,14 +38,14 @@ pub(super) fn assign_cores(
     cores_max: u32,
     request: &NodeRequest,
     demand: CoreDemand,
-) -> (u32, Option<Request>) {
+) -> (u32, Option<Vec<JobEvent>>) {
     let piece = demand.piece.max(1);
     if !request.exclusive
         && let Some(placed) =
             LayoutSearch::new(tables).mapped_subtasks_on(id, request, node, demand, cores_max.div_ceil(piece))
     {
-        let step = unequal_nodes::assign_mapped_shares(tables, now, id, &placed, demand.piece_mem_bytes);
-        return (placed.ranks * piece, Some(step));
+        let events = unequal_nodes::assign_mapped_shares(tables, now, id, &placed, demand.piece_mem_bytes);
+        return (placed.ranks * piece, Some(events));
     }
     let available = tables.available_cores(id, request, node, demand);
     let available = available.min(cores_max.next_multiple_of(piece));
@@ -87,10 +85,10 @@ pub(crate) fn add_node_share(
     cores: &[u32],
     memory_bytes: u64,
     more: impl FnOnce(u32) -> Vec<JobEvent>,
-) -> Option<Request> {
+) -> Option<Vec<JobEvent>> {
     let (number, mut events) = take_node_share(tables, now, id, node_id, cores, memory_bytes)?;
     events.extend(more(number));
-    Some(Request::step(id, events))
+    Some(events)
 }
 
 /// Takes cores of a node for a job. Returns the node share's number and the events for the job.
@@ -313,16 +311,16 @@ impl Cluster {
         }
         let spec = job.spec();
         if spec.options.is_step {
-            let (result, requests) = step::place_step(&mut self.tables, now, id, out);
-            self.perform(now, requests, out);
-            return result;
+            return self.place_step(now, id, out);
         }
         if entry.resource_request.has_task_allocations() {
             return self.place_array_tasks(now, id, scan_budget, out);
         }
         if spec.is_gang() {
-            let (result, step) = gang::place_gang(&mut self.tables, now, id, &request, demand, scan_budget);
-            self.perform(now, step, out);
+            let (result, events) = gang::place_gang(&mut self.tables, now, id, &request, demand, scan_budget);
+            if let Some(events) = events {
+                self.step_job_with_events(now, id, events, out);
+            }
             return result;
         }
         let spreads = request.nodes_min > 1 || spec.options.distribution == RankDistribution::Cyclic;
@@ -353,8 +351,10 @@ impl Cluster {
                     continue;
                 }
                 let most = cores_for_next_node(left, if spreads { nodes.len() - at } else { 1 }, demand);
-                let (given, step) = assign_cores(&mut self.tables, now, id, node, most, &request, demand);
-                self.perform(now, step, out);
+                let (given, events) = assign_cores(&mut self.tables, now, id, node, most, &request, demand);
+                if let Some(events) = events {
+                    self.step_job_with_events(now, id, events, out);
+                }
                 left = left.saturating_sub(u64::from(given));
             }
         }

@@ -10,9 +10,9 @@ use super::rank_layout::{
     GangLayout, MappedRanks, NodeRanks, RankMemory, RankRoom, gang_memory_bytes, most_ranks_on_a_node,
 };
 use crate::cluster::priority::amounts::HeldResource;
-use crate::cluster::request::Request;
 use crate::cluster::shape::or_unlimited;
 use crate::cluster::{JobId, NodeId, Tables};
+use dc_job::job::JobEvent;
 use dc_job::job::{CoreDemand, GangShape, JobRanks, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
@@ -320,7 +320,7 @@ pub(super) fn assign_mapped_shares(
     id: JobId,
     placed: &NodeRanks,
     rank_mem_bytes: u64,
-) -> Request {
+) -> Vec<JobEvent> {
     let ranks: Vec<&BTreeSet<u32>> = placed.cores_of_rank.values().collect();
     let cores_of_all: usize = ranks.iter().map(|cores| cores.len()).sum();
     let ranks_per_share = if cores_of_all == placed.cores as usize { 1 } else { ranks.len() };
@@ -334,5 +334,5 @@ pub(super) fn assign_mapped_shares(
             events.extend(share_events);
         }
     }
-    Request::step(id, events)
+    events
 }

@@ -2,7 +2,6 @@
 //! long no scheduler ran; the uptime of a node that stayed up measures it. docs/design/time-states.md has the table.
 
 use crate::cluster::priority::queue_index;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration, Tables};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::stored::StoredFormat;
@@ -164,37 +163,35 @@ pub(crate) fn accepts_outage_estimate(tables: &Tables, has_power_providers: bool
             || tables.durable.nodes.values().any(|node| node.is_up))
 }
 
-fn correct_live_times(tables: &mut Tables, now: Tick, until: Tick, error_ns: i64) -> Vec<Request> {
-    let correct = |at| correct_for_axis_gap(at, until, error_ns);
-    tables.jobs.correct_end_times(correct);
-    let mut timed_jobs = Vec::new();
-    for (id, entry) in tables.jobs.iter() {
-        if entry.end.is_none() && (entry.started_at.is_some() || !entry.resource_request.waits.is_empty()) {
-            timed_jobs.push(id);
-        }
-    }
-    let mut requests = Vec::new();
-    for id in timed_jobs {
-        tables.set_time_limit_deadline(now, id);
-        if tables.is_held_back(id) {
-            requests.push(Request::HoldBackIfWaiting(id));
-        }
-    }
-    let allocations: Vec<_> = tables.durable.allocations.keys().copied().collect();
-    for id in allocations {
-        tables.set_allocation_deadline(id);
-    }
-    requests
-}
-
 impl Cluster {
+    fn correct_live_times(&mut self, now: Tick, until: Tick, error_ns: i64) {
+        let correct = |at| correct_for_axis_gap(at, until, error_ns);
+        self.tables.jobs.correct_end_times(correct);
+        let mut timed_jobs = Vec::new();
+        for (id, entry) in self.tables.jobs.iter() {
+            if entry.end.is_none() && (entry.started_at.is_some() || !entry.resource_request.waits.is_empty())
+            {
+                timed_jobs.push(id);
+            }
+        }
+        for id in timed_jobs {
+            self.tables.set_time_limit_deadline(now, id);
+            if self.tables.is_held_back(id) {
+                self.hold_back_if_waiting(id);
+            }
+        }
+        let allocations: Vec<_> = self.tables.durable.allocations.keys().copied().collect();
+        for id in allocations {
+            self.tables.set_allocation_deadline(id);
+        }
+    }
+
     pub(crate) fn close_axis_gap(&mut self, now: Tick, error_ns: i64, out: &mut Vec<ClusterAction>) {
         let Some((from, until)) = self.tables.durable.axis_check.gap else { return };
         self.tables.commit_record(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
         if error_ns != 0 {
             self.downtime.correct_times(|at| correct_for_axis_gap(at, until, error_ns));
-            let requests = correct_live_times(&mut self.tables, now, until, error_ns);
-            self.perform(now, requests, out);
+            self.correct_live_times(now, until, error_ns);
             queue_index::rebuild_queue_index(&mut self.tables, out);
         }
         self.downtime.credit_deferred_pauses(&mut self.tables.effects(out), now);

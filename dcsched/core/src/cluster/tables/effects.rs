@@ -1,5 +1,4 @@
-//! The few changes that a component may make to the tables itself. For anything else it returns a
-//! [`Request`](crate::cluster::request::Request).
+//! The few changes that a component may make to the tables itself.
 
 use super::Tables;
 use crate::cluster::priority::fair_share;
@@ -16,7 +15,7 @@ pub(crate) struct Effects<'a> {
 }
 
 impl Tables {
-    pub fn effects<'a>(&'a mut self, out: &'a mut Vec<ClusterAction>) -> Effects<'a> {
+    pub(crate) fn effects<'a>(&'a mut self, out: &'a mut Vec<ClusterAction>) -> Effects<'a> {
         Effects { tables: self, out }
     }
 }

@@ -101,10 +101,6 @@ impl<V> JobMap<V> {
         slots.iter().rev().find_map(Option::as_deref)
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
-    }
-
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.pages.values_mut().flat_map(|slots| slots.iter_mut().filter_map(Option::as_deref_mut))
     }

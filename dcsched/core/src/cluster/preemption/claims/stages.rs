@@ -6,9 +6,9 @@ use super::{
 };
 use crate::cluster::allocations::AllocationView;
 use crate::cluster::allocations::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::preemption::claims::NewVictim;
 use crate::cluster::preemption::unsaved_work;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::request::Request;
 use crate::cluster::{Cluster, ClusterAction, Effects, JobId, NodeId, Tables, Target};
 use dc_job::job::{JobAction, JobEvent, RunningAttempt};
 use dc_model::cluster::{ClusterRecord, MoveCause, StopNote};
@@ -20,44 +20,6 @@ const SIGTERM: u8 = 15;
 
 /// Says whether a victim that was asked to save for a move is still to be stopped.
 type ConfirmMove<'a> = &'a mut dyn FnMut(&Tables, Target, &PreemptionVictim, MoveCause) -> bool;
-
-impl Cluster {
-    /// Moves each preemption victim on through checkpointing, stopping and killing, by the table in
-    /// docs/design/preemption-states.md.
-    pub(crate) fn advance_preemption_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.tables.pass.check_deadline(now);
-        if !self.tables.pass.is_due()
-            || self.preemption.victims().is_empty() && !self.tables.pass.has_withdrawn_nodes()
-        {
-            return;
-        }
-        let mut confirm_move = |tables: &Tables, key, victim: &PreemptionVictim, cause| {
-            self.moves.confirm_move(tables, key, victim, cause)
-        };
-        let in_prolog = self.held_launches.subtasks();
-        let effects = &mut self.tables.effects(out);
-        self.preemption.update_checkpointing_victims(effects, now, &in_prolog, &mut confirm_move);
-        for (key, waits) in self.preemption.victims_with_waits(&self.tables) {
-            if self.preemption.awaits_urgent_start(&self.tables, key) {
-                // No pass need follow the one in which that job starts.
-                self.tables.pass.schedule_pass_at(now + SECOND_NS);
-            } else if !waits {
-                let requests = self.preemption.stop_victim_if_ready(&mut self.tables.effects(out), now, key);
-                self.perform(now, requests, out);
-            }
-            let requests = self.preemption.advance_preemption_victim(&mut self.tables.effects(out), now, key);
-            self.perform(now, requests, out);
-        }
-        let withdrawn = self.preemption.withdrawn_nodes();
-        let before = self.tables.pass.replace_withdrawn(withdrawn.clone());
-        for &(id, node) in withdrawn.difference(&before) {
-            self.step_job(now, id, JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }, out);
-        }
-        for &(id, node) in before.difference(&withdrawn) {
-            self.step_job(now, id, self.tables.node_usability_event(id, node), out);
-        }
-    }
-}
 
 impl PreemptionState {
     /// Spares the checkpointing victims that nobody needs, and sends the others their `--signal` where that is due.
@@ -187,106 +149,6 @@ impl PreemptionState {
         self.victims.iter().map(|(key, victim)| (*key, waits(victim))).collect()
     }
 
-    fn stop_victim_if_ready(&mut self, effects: &mut Effects<'_>, now: Tick, key: Target) -> Vec<Request> {
-        let Some(victim) = self.victims.get_mut(&key) else { return Vec::new() };
-        let (VictimStage::Checkpointing, Some(since)) = (victim.stage, victim.ready_since) else {
-            return Vec::new();
-        };
-        // The wait for other victims does not count against this one's grace period.
-        victim.grace_end = victim.grace_end.saturating_add(now - since);
-        if since < now && now < victim.grace_end {
-            let attempts = effects.victim_attempts(key);
-            for request in checkpoint_requests(effects, attempts, victim.grace_end - now) {
-                effects.emit(request);
-            }
-        }
-        self.stop_victim(effects, now, key)
-    }
-
-    pub(crate) fn stop_victim(&mut self, effects: &mut Effects<'_>, now: Tick, key: Target) -> Vec<Request> {
-        let Target { job: id, subtask } = key;
-        let mut requests = Vec::new();
-        let Some(victim) = self.victims.get_mut(&key) else { return requests };
-        victim.stage = VictimStage::Stopping;
-        victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
-        if effects.is_being_stopped(id) {
-            return requests;
-        }
-        match victim.cause {
-            VictimCause::Preemptor(_) if victim.is_signalled => {}
-            VictimCause::Preemptor(by) => {
-                let record = preemption_record(effects, now, key, by);
-                effects.commit(record);
-            }
-            VictimCause::Move(cause) => requests.push(Request::RecordMove { key, cause }),
-        }
-        requests.push(Request::UpdateTimeLimit(id));
-        let ended_by = if effects.is_rerun_forbidden(id) { victim.preemptor() } else { None };
-        match (subtask, ended_by) {
-            (Some(subtask), Some(_)) => {
-                requests.push(Request::CancelTasks { job: id, subtasks: vec![subtask] })
-            }
-            (Some(_), None) => requests.extend(signal_victim(effects, key, SIGTERM)),
-            (None, Some(by)) => {
-                let why = format!("preempted by job {by}, and not run again (--no-requeue)");
-                requests.push(Request::StopJob { job: id, reason: STOPPED_BY_SIGTERM, why });
-            }
-            (None, None) => requests.push(Request::RequeueJob(id)),
-        }
-        requests
-    }
-
-    /// Forgets a victim that has lost its cores, and kills one whose time to stop is over.
-    fn advance_preemption_victim(
-        &mut self,
-        effects: &mut Effects<'_>,
-        now: Tick,
-        key: Target,
-    ) -> Vec<Request> {
-        let Some(victim) = self.victims.get_mut(&key) else { return Vec::new() };
-        if !has_victim_cores(effects, key, victim) {
-            let was_stopped = victim.stage != VictimStage::Checkpointing;
-            self.victims.remove(&key);
-            return if was_stopped { Vec::from_iter(self.on_victim_gone(effects, key)) } else { Vec::new() };
-        }
-        match victim.stage {
-            VictimStage::Checkpointing if victim.is_ready() => {}
-            VictimStage::Checkpointing => effects.request_pass_at(victim.grace_end),
-            VictimStage::Stopping if now < victim.grace_end => effects.request_pass_at(victim.grace_end),
-            VictimStage::Stopping => {
-                victim.stage = VictimStage::Killing;
-                // A task that is still a victim for its allocation may already run again elsewhere.
-                let is_running = match key.subtask.zip(victim.attempt) {
-                    Some((subtask, attempt)) => effects.is_attempt_running(key.job, subtask, attempt),
-                    None => true,
-                };
-                if is_running {
-                    return signal_victim(effects, key, SIGKILL);
-                }
-            }
-            VictimStage::Killing => {}
-        }
-        Vec::new()
-    }
-
-    fn on_victim_gone(&mut self, tables: &Tables, key: Target) -> Option<Request> {
-        let id = key.job;
-        if tables.is_being_stopped(id) {
-            return None;
-        }
-        let view = tables.view_of(id);
-        let (cores, _) = view.cores_and_nodes();
-        if key.subtask.is_some() && view.resource_request().time_limit_ns.is_some() && cores == 0 {
-            // The job's time limit must not run out while it waits.
-            return Some(Request::RequeueJob(id));
-        }
-        let spec = view.job()?.spec();
-        if spec.is_gang() && spec.ranks_min() < spec.options.ranks {
-            self.shrunk_gangs.push(id);
-        }
-        None
-    }
-
     /// The jobs that launch nothing on a node, because subtasks of theirs are victims there.
     fn withdrawn_nodes(&self) -> BTreeSet<(JobId, NodeId)> {
         let mut withdrawn = BTreeSet::new();
@@ -370,29 +232,192 @@ fn preemption_record(tables: &Tables, now: Tick, key: Target, by: JobId) -> Clus
     ClusterRecord::Preempted { job: key.job, subtask: key.subtask, by, at: now, lost_ms, attempt }
 }
 
-fn signal_victim(tables: &Tables, key: Target, signal: u8) -> Vec<Request> {
-    let mut requests = Vec::new();
-    let mut stopped = BTreeSet::new();
-    for (job, RunningAttempt { subtask, attempt, placement, .. }) in tables.victim_attempts(key) {
-        if job != key.job && signal == SIGTERM && tables.stops_its_own_steps(key.job) {
-            continue;
+impl Cluster {
+    /// Moves each preemption victim on through checkpointing, stopping and killing, by the table in
+    /// docs/design/preemption-states.md.
+    pub(crate) fn advance_preemption_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.tables.pass.check_deadline(now);
+        if !self.tables.pass.is_due()
+            || self.preemption.victims().is_empty() && !self.tables.pass.has_withdrawn_nodes()
+        {
+            return;
         }
-        if job != key.job && !tables.is_being_stopped(job) && stopped.insert(job) {
-            if key.subtask.is_some() {
-                // The task goes on without its step's work, and may end before its own signal arrives.
-                requests.push(Request::RecordStopKnown(key));
+        let mut confirm_move = |tables: &Tables, key, victim: &PreemptionVictim, cause| {
+            self.moves.confirm_move(tables, key, victim, cause)
+        };
+        let in_prolog = self.held_launches.subtasks();
+        let effects = &mut self.tables.effects(out);
+        self.preemption.update_checkpointing_victims(effects, now, &in_prolog, &mut confirm_move);
+        for (key, waits) in self.preemption.victims_with_waits(&self.tables) {
+            if self.preemption.awaits_urgent_start(&self.tables, key) {
+                // No pass need follow the one in which that job starts.
+                self.tables.pass.schedule_pass_at(now + SECOND_NS);
+            } else if !waits {
+                self.stop_victim_if_ready(now, key, out);
             }
-            // The step would start its killed ranks again.
-            requests.push(Request::StopJob {
-                job,
-                reason: STOPPED_BY_SIGTERM,
-                why: format!("its script {} was preempted or moved", key.job),
-            });
+            self.advance_preemption_victim(now, key, out);
         }
-        requests.push(Request::ApplyJobAction {
-            job,
-            action: JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal },
-        });
+        let withdrawn = self.preemption.withdrawn_nodes();
+        let before = self.tables.pass.replace_withdrawn(withdrawn.clone());
+        for &(id, node) in withdrawn.difference(&before) {
+            self.step_job(now, id, JobEvent::NodeWithdrawn { node: node.0, is_withdrawn: true }, out);
+        }
+        for &(id, node) in before.difference(&withdrawn) {
+            self.step_job(now, id, self.tables.node_usability_event(id, node), out);
+        }
     }
-    requests
+
+    fn stop_victim_if_ready(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
+        let Some(victim) = self.preemption.victims.get_mut(&key) else { return };
+        let (VictimStage::Checkpointing, Some(since)) = (victim.stage, victim.ready_since) else {
+            return;
+        };
+        // The wait for other victims does not count against this one's grace period.
+        victim.grace_end = victim.grace_end.saturating_add(now - since);
+        if since < now && now < victim.grace_end {
+            let attempts = self.tables.victim_attempts(key);
+            for request in checkpoint_requests(&self.tables, attempts, victim.grace_end - now) {
+                out.push(request);
+            }
+        }
+        self.stop_victim(now, key, out);
+    }
+
+    pub(crate) fn stop_victim(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
+        let Target { job: id, subtask } = key;
+        let Some(victim) = self.preemption.victims.get_mut(&key) else { return };
+        victim.stage = VictimStage::Stopping;
+        victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
+        let (cause, is_signalled, preemptor) = (victim.cause, victim.is_signalled, victim.preemptor());
+        if self.tables.is_being_stopped(id) {
+            return;
+        }
+        match cause {
+            VictimCause::Preemptor(_) if is_signalled => {}
+            VictimCause::Preemptor(by) => {
+                let record = preemption_record(&self.tables, now, key, by);
+                self.tables.commit_record(record, out);
+            }
+            VictimCause::Move(cause) => {
+                crate::cluster::moves::record_move(&mut self.tables, now, key, cause, out)
+            }
+        }
+        self.tables.set_time_limit_deadline(now, id);
+        let ended_by = if self.tables.is_rerun_forbidden(id) { preemptor } else { None };
+        match (subtask, ended_by) {
+            (Some(subtask), Some(_)) => self.cancel_tasks(now, id, vec![subtask], out),
+            (Some(_), None) => self.signal_victim(now, key, SIGTERM, out),
+            (None, Some(by)) => {
+                let why = format!("preempted by job {by}, and not run again (--no-requeue)");
+                self.stop_job(now, id, STOPPED_BY_SIGTERM, why, out);
+            }
+            (None, None) => self.requeue_job(now, id, out),
+        }
+    }
+
+    /// Forgets a victim that has lost its cores, and kills one whose time to stop is over.
+    fn advance_preemption_victim(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
+        let Some(victim) = self.preemption.victims.get_mut(&key) else { return };
+        if !has_victim_cores(&self.tables, key, victim) {
+            let was_stopped = victim.stage != VictimStage::Checkpointing;
+            self.preemption.victims.remove(&key);
+            if was_stopped {
+                self.on_victim_gone(now, key, out);
+            }
+            return;
+        }
+        match victim.stage {
+            VictimStage::Checkpointing if victim.is_ready() => {}
+            VictimStage::Checkpointing => self.tables.pass.schedule_pass_at(victim.grace_end),
+            VictimStage::Stopping if now < victim.grace_end => {
+                self.tables.pass.schedule_pass_at(victim.grace_end)
+            }
+            VictimStage::Stopping => {
+                victim.stage = VictimStage::Killing;
+                // A task that is still a victim for its allocation may already run again elsewhere.
+                let is_running = match key.subtask.zip(victim.attempt) {
+                    Some((subtask, attempt)) => self.tables.is_attempt_running(key.job, subtask, attempt),
+                    None => true,
+                };
+                if is_running {
+                    self.signal_victim(now, key, SIGKILL, out);
+                }
+            }
+            VictimStage::Killing => {}
+        }
+    }
+
+    fn on_victim_gone(&mut self, now: Tick, key: Target, out: &mut Vec<ClusterAction>) {
+        let id = key.job;
+        if self.tables.is_being_stopped(id) {
+            return;
+        }
+        let view = self.tables.view_of(id);
+        let (cores, _) = view.cores_and_nodes();
+        if key.subtask.is_some() && view.resource_request().time_limit_ns.is_some() && cores == 0 {
+            // The job's time limit must not run out while it waits.
+            return self.requeue_job(now, id, out);
+        }
+        if let Some(job) = view.job()
+            && job.spec().is_gang()
+            && job.spec().ranks_min() < job.spec().options.ranks
+        {
+            self.preemption.shrunk_gangs.push(id);
+        }
+    }
+
+    fn signal_victim(&mut self, now: Tick, key: Target, signal: u8, out: &mut Vec<ClusterAction>) {
+        let mut stopped = BTreeSet::new();
+        for (job, RunningAttempt { subtask, attempt, placement, .. }) in self.tables.victim_attempts(key) {
+            if job != key.job && signal == SIGTERM && self.tables.stops_its_own_steps(key.job) {
+                continue;
+            }
+            if job != key.job && !self.tables.is_being_stopped(job) && stopped.insert(job) {
+                if key.subtask.is_some() {
+                    // The task goes on without its step's work, and may end before its own signal arrives.
+                    crate::cluster::preemption::stop_notes::record_stop_known(
+                        &mut self.tables,
+                        key.job,
+                        key.subtask,
+                        out,
+                    );
+                }
+                // The step would start its killed ranks again.
+                self.stop_job(
+                    now,
+                    job,
+                    STOPPED_BY_SIGTERM,
+                    format!("its script {} was preempted or moved", key.job),
+                    out,
+                );
+            }
+            self.apply_job_action(
+                now,
+                job,
+                JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal },
+                out,
+            );
+        }
+    }
+
+    /// Asks work to save, and stops it when it has or its grace period is over.
+    pub(crate) fn add_victim(&mut self, now: Tick, victim: NewVictim, out: &mut Vec<ClusterAction>) {
+        let NewVictim { key, nodes, cause, grace_end } = victim;
+        if !self.preemption.victims().contains_key(&key) {
+            // Suspended processes could not save.
+            if let Some(subtask) = key.subtask
+                && self.tables.is_suspended(key.job)
+            {
+                self.continue_tasks_of_suspended_array(now, key.job, &[subtask], out);
+            }
+            self.end_suspension(now, key, out);
+        }
+        self.preemption.add_victim(&mut self.tables.effects(out), key, nodes, cause, grace_end);
+    }
+
+    /// Takes the grace period of a preemption or a move from cancelled work.
+    pub(crate) fn revoke_grace(&self, key: Target, out: &mut Vec<ClusterAction>) {
+        let may_be_moving = self.moves.may_be_moving(&self.tables, key.job);
+        super::revoke_preempt_grace(&self.tables, key, may_be_moving, out);
+    }
 }
