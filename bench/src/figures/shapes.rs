@@ -13,6 +13,7 @@ use dcsched::sim::SimRng;
 use dcsched::sim::site::{
     SECOND_NS, SimSite, SiteJobWorkload, SiteObservation, gpu_devices, node_topology, script_request,
 };
+use dcsched_core::cluster::queue_rows;
 use serde_json::{Value, json};
 
 const USERS: u64 = 200;
@@ -96,7 +97,7 @@ fn simulate(nodes: usize) -> Result<(Vec<f64>, u64), String> {
         site.run_until(end);
         took.push((cpu_ns() - start) as f64 / 1e6);
     }
-    Ok((took, 100 * site.core.tables().queue_rows()[0].cores / all_cores))
+    Ok((took, 100 * queue_rows(site.core.tables())[0].cores / all_cores))
 }
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {

@@ -129,7 +129,7 @@ impl DecisionBench {
     /// CPU time of a snapshot in the scheduler's main loop.
     fn snapshot_ms(&self) -> f64 {
         let start = cpu_ns();
-        let state = self.core.snapshot();
+        let state = self.core.tables().snapshot();
         let ms = (cpu_ns() - start) as f64 / 1e6;
         drop(state);
         ms

@@ -149,7 +149,7 @@ impl StandbyState {
         if !is_whole || !is_snapshot_due(self.replica.tail_bytes(), self.snapshot_bytes) {
             return;
         }
-        let state = self.replay.aux_state.append_to_snapshot(self.replay.core.snapshot());
+        let state = self.replay.aux_state.append_to_snapshot(self.replay.core.tables().snapshot());
         self.snapshot_bytes = state.len() as u64;
         match self.replica.snapshot(&state) {
             Ok(done) => info!(number = done.number, record = done.seq, "snapshot"),

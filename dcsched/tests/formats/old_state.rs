@@ -33,9 +33,9 @@ fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled
     assert_eq!((record(JobId(cancelled)).argv.len(), record(JobId(cancelled)).subtasks.len()), (0, 3));
 
     // Written again, it gives the same state.
-    let bytes = core.snapshot().to_vec();
+    let bytes = core.tables().snapshot().to_vec();
     let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut spec).unwrap();
-    assert_eq!(again.projection(), core.projection());
+    assert_eq!(again.tables().projection(), core.tables().projection());
     core.step(2, ClusterEvent::Cancel { jobs: vec![JobId(2)] }, &mut Vec::new());
     let stopped = core.tables().job(JobId(2)).unwrap().phase();
     assert!(matches!(stopped, JobPhase::Stopping(StopReason::Signal(15)) | JobPhase::Ended(143)));
@@ -86,6 +86,6 @@ fn a_snapshot_of_version_2_is_read_and_written_as_version_3() {
                 && core.status().pending_reason_text(JobId(2)).contains("afterok:1")
         );
         assert_eq!(core.tables().job(JobId(1)).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
-        state = core.snapshot().to_vec();
+        state = core.tables().snapshot().to_vec();
     }
 }

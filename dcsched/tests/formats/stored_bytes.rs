@@ -258,11 +258,11 @@ fn stored_bytes_match_golden_file() {
     ] {
         aux_state.on_decision(&ClusterRecord::Job { job: JobId(job), record });
     }
-    let snapshot = aux_state.append_to_snapshot(core.snapshot()).to_vec();
+    let snapshot = aux_state.append_to_snapshot(core.tables().snapshot()).to_vec();
     let (state, aux_state) = AuxiliaryJournalState::split_snapshot(&snapshot).unwrap();
     let again = Cluster::from_snapshot(ClusterConfig::default(), state, &mut |_, _| None).unwrap();
-    assert_eq!(again.projection(), core.projection());
-    assert_eq!(aux_state.append_to_snapshot(again.snapshot()).to_vec(), snapshot);
+    assert_eq!(again.tables().projection(), core.tables().projection());
+    assert_eq!(aux_state.append_to_snapshot(again.tables().snapshot()).to_vec(), snapshot);
     line(&"snapshot", &snapshot);
     assert_eq!(text, include_str!("stored_golden.hex"), "released bytes never change");
 }

@@ -16,6 +16,10 @@ use dcsched::sim::site::{
 };
 use dcsched::site_policy::SitePolicy;
 use dcsched_core::cluster::{ClusterEvent, ControlEvent, SchedulingPolicy};
+use dcsched_core::cluster::{
+    check_change, fair_share_rows, find_stuck_job, license_rows, policy_warnings, queue_rows, site_info,
+    time_limit_warning,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn parse_time_ns(time: &str) -> u64 {
@@ -87,11 +91,10 @@ pub(super) fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> Strin
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
         answer = match site.submit(number("user", 1), wants.clone(), work) {
-            Ok(id) => match site
-                .core
-                .tables()
-                .time_limit_warning(site.core.tables().job(id).unwrap().resource_request())
-            {
+            Ok(id) => match time_limit_warning(
+                site.core.tables(),
+                site.core.tables().job(id).unwrap().resource_request(),
+            ) {
                 Some(warning) => format!("job {id}: {warning}"),
                 None => format!("job {id}"),
             },
@@ -124,7 +127,7 @@ pub(super) fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(
         ..Change::default()
     };
     let jobs: Vec<JobId> = jobs.split(',').map(parse_job).collect();
-    jobs.iter().try_for_each(|job| site.core.tables().check_change(*job, &change))?;
+    jobs.iter().try_for_each(|job| check_change(site.core.tables(), *job, &change))?;
     site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
     jobs.into_iter()
         .for_each(|job| site.step(ClusterEvent::Change { job, change: Box::new(change.clone()) }));
@@ -133,7 +136,7 @@ pub(super) fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(
 
 fn shares(site: &SimSite) -> String {
     let hours = |ms: u64| ms as f64 / 3.6e6;
-    let rows = site.core.tables().fair_share_rows().into_iter().map(|it| {
+    let rows = fair_share_rows(site.core.tables()).into_iter().map(|it| {
         let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
         format!("{name}: {:.1} core-hours, {:.1} recent\n", hours(it.total_ms), hours(it.recent_ms))
     });
@@ -202,22 +205,20 @@ fn play_transcript(transcript: &str) -> String {
             ["explain", job] => answer = site.core.status().explain_job(parse_job(job)),
             ["queue", job] => answer = site.core.tables().queue_label(parse_job(job)),
             ["licenses"] => {
-                let rows = site.core.tables().license_rows().into_iter();
+                let rows = license_rows(site.core.tables()).into_iter();
                 answer = rows.map(|it| format!("{}: {} of {}\n", it.name, it.used, it.total)).collect();
             }
             ["gpu-hours"] => {
                 answer = format!(
                     "{:?}",
-                    site.core
-                        .tables()
-                        .site_info()
+                    site_info(site.core.tables())
                         .share_gpu_ms
                         .iter()
                         .map(|ms| ms / 3_600_000)
                         .collect::<Vec<_>>()
                 );
             }
-            ["warnings"] => answer = site.core.tables().policy_warnings().join("\n"),
+            ["warnings"] => answer = policy_warnings(site.core.tables()).join("\n"),
             ["shares"] => answer = shares(&site),
             ["restart"] => site.restart(policy_event(&config)).unwrap(),
             ["reload", "with", new, "for", old] => {
@@ -228,7 +229,7 @@ fn play_transcript(transcript: &str) -> String {
         }
         site.step(ClusterEvent::Deadline);
         assert_eq!(
-            site.core.tables().find_stuck_job(site.now),
+            find_stuck_job(site.core.tables(), site.now),
             None,
             "a wait raises the alarm for idle cores:\n{out}{line}"
         );
@@ -390,12 +391,12 @@ fn site_rules_hold_for_random_jobs() {
                 site.core.status().explain_job(job.id)
             );
         }
-        assert!(site.core.tables().license_rows().iter().all(|it| it.used == 0));
+        assert!(license_rows(site.core.tables()).iter().all(|it| it.used == 0));
     }
 }
 
 fn check_site_rules(site: &SimSite, seed: u64) {
-    if let Some(stuck) = site.core.tables().find_stuck_job(site.now) {
+    if let Some(stuck) = find_stuck_job(site.core.tables(), site.now) {
         panic!(
             "seed {seed}: a wait raises the alarm for idle cores: {}",
             site.core.status().explain_job(stuck.job)
@@ -442,12 +443,12 @@ fn check_site_rules(site: &SimSite, seed: u64) {
         assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND_NS);
     }
     assert_eq!(
-        site.core.tables().license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
+        license_rows(site.core.tables()).iter().map(|it| it.used).collect::<Vec<_>>(),
         licenses,
         "seed {seed}"
     );
     assert_eq!(
-        site.core.tables().site_info().queue_gpus.iter().sum::<u64>(),
+        site_info(site.core.tables()).queue_gpus.iter().sum::<u64>(),
         gpus.iter().sum::<u64>(),
         "seed {seed}"
     );
@@ -671,7 +672,7 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         }
         assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
         assert_eq!(
-            site.core.tables().queue_rows().iter().map(|it| it.cores as u32).sum::<u32>(),
+            queue_rows(site.core.tables()).iter().map(|it| it.cores as u32).sum::<u32>(),
             cores.iter().sum::<u32>()
         );
     }
@@ -680,5 +681,5 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0))).count(),
         120
     );
-    assert!(site.core.tables().queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
+    assert!(queue_rows(site.core.tables()).iter().all(|it| (it.jobs, it.cores) == (0, 0)));
 }

@@ -6,6 +6,7 @@ use dc_model::{JobId, NodeId, Tick};
 use dc_test_support::random::{TestRng, count_from_env};
 use dcsched::sim::site::{SECOND_NS, SimSite, SiteObservation, gpu_devices};
 use dcsched_core::cluster::ClusterEvent;
+use dcsched_core::cluster::latest_allowed_start;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -209,7 +210,7 @@ fn no_promised_start_is_missed() {
             run_checked(&mut site, until, |site| {
                 for id in lines.keys().filter(|id| site.core.tables().nodes_in_use(**id).is_empty()) {
                     if let Some(latest) =
-                        site.core.tables().latest_allowed_start(*id).filter(|latest| *latest < Tick::MAX)
+                        latest_allowed_start(site.core.tables(), *id).filter(|latest| *latest < Tick::MAX)
                         && !matches!(promises.get(id), Some((earlier, _)) if *earlier <= latest)
                     {
                         let why =

@@ -10,6 +10,7 @@ use dcsched_core::cluster::{
     ClusterEvent, JobId, NodeId, NodeWeights, QueuePolicy, SchedulingPolicy, ScriptNode, ShapeRules,
     SiteCalendar,
 };
+use dcsched_core::cluster::{fair_share_rows, queue_rows};
 use std::collections::BTreeMap;
 
 const GIB: u64 = 1 << 30;
@@ -411,7 +412,7 @@ fn limits_count_the_cores_of_the_chosen_shape() {
         site.submit_shape(script_request(1, 1, None), shape, tasks, 100 * SECOND_NS).unwrap();
         site.run_until(60 * SECOND_NS);
         assert_eq!(
-            (site.core.tables().queue_rows()[0].cores, site.core.tables().fair_share_rows()[0].total_ms),
+            (queue_rows(site.core.tables())[0].cores, fair_share_rows(site.core.tables())[0].total_ms),
             (cores, cores * 60_000)
         );
     }
@@ -456,7 +457,7 @@ fn tasks_of_an_array_get_the_cores_that_their_node_needs_for_their_threads() {
     site.add_node("n2", threaded, &[]);
     let shape = ShapeRequest { cpus_per_task: 6, counts_threads: true, ..tasks(1) };
     site.submit_shape(ResourceRequest::default(), shape, Some(1), 10 * SECOND_NS).unwrap();
-    assert_eq!(site.core.tables().queue_rows()[0].cores, 3);
+    assert_eq!(queue_rows(site.core.tables())[0].cores, 3);
 }
 
 #[test]

@@ -90,6 +90,10 @@ impl SimJournal {
     /// Checks that a replay of all records gives the live state.
     pub fn check_replay(&self, live: &Cluster, config: ClusterConfig) -> Result<(), ClusterViolation> {
         let replayed = replay_journal(self, config)?;
-        if replayed.projection() == live.projection() { Ok(()) } else { Err(ClusterViolation::ReplayDiffers) }
+        if replayed.tables().projection() == live.tables().projection() {
+            Ok(())
+        } else {
+            Err(ClusterViolation::ReplayDiffers)
+        }
     }
 }

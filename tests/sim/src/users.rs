@@ -11,6 +11,7 @@ use crate::work::SimJobKind;
 use dc_model::cluster::{After, Change, ClusterRecord, Hold, When};
 use dc_model::{JobId, Record};
 use dcsched_core::cluster::{ClusterEvent, DecodedSubmission, JobSubmission};
+use dcsched_core::cluster::{check_change, must_step_wait};
 use std::sync::Arc;
 
 impl ClusterSimulation {
@@ -61,7 +62,7 @@ impl ClusterSimulation {
             if self
                 .scheduler
                 .as_ref()
-                .is_some_and(|it| it.cluster.tables().must_step_wait(&self.jobs[at].request))
+                .is_some_and(|it| must_step_wait(it.cluster.tables(), &self.jobs[at].request))
             {
                 return;
             }
@@ -164,7 +165,7 @@ impl ClusterSimulation {
 
     pub fn change(&mut self, at: usize, change: Change) -> bool {
         let (Some(job), Some(scheduler)) = (self.jobs[at].id, &self.scheduler) else { return false };
-        let is_allowed = scheduler.cluster.tables().check_change(job, &change).is_ok();
+        let is_allowed = check_change(scheduler.cluster.tables(), job, &change).is_ok();
         if is_allowed {
             self.step(ClusterEvent::Change { job, change: Box::new(change) });
         }

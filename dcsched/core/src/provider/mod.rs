@@ -2,11 +2,10 @@
 //! job in that system. States and rules are in docs/design/provider-states.md. Nothing here is durable: after a restart the
 //! loans are those that the other system lists.
 
-mod demand;
 #[cfg(test)]
 mod tests;
 
-pub use demand::{ProviderJobDemand, ProviderNodeDemand};
+pub use dcsched_policy::{ProviderJobDemand, ProviderNodeDemand, ProviderRules};
 
 use dc_model::Tick;
 use std::collections::BTreeMap;
@@ -18,19 +17,6 @@ const PROVIDER_BACKOFF_NS: u64 = 60 * SECOND_NS;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The time in which the first node of a running loan must register.
 const NODE_REGISTER_TIMEOUT_NS: u64 = 300 * SECOND_NS;
-
-/// The settings of a provider; see dc.toml(5).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ProviderRules {
-    pub cores: u32,
-    pub memory_bytes: u64,
-    pub time_ns: u64,
-    pub nodes_per_job: u32,
-    pub nodes_max: u32,
-    pub pending_max: u32,
-    pub wait_ns: u64,
-    pub idle_ns: u64,
-}
 
 /// The state of a loan: a job in another batch system that provides nodes to dc.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -7,6 +7,7 @@ use dc_model::{SubtaskId, Tick};
 use dcsched_core::cluster::{
     ArrayTaskNeed, Cluster, ClusterAction, ClusterConfig, ClusterEvent, JobId, NodeId,
 };
+use dcsched_core::cluster::{check_change, check_suspension, check_task_suspension, complete_shape};
 
 pub struct Scheduler {
     core: Cluster,
@@ -46,21 +47,21 @@ impl Scheduler {
     }
 
     pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
-        self.core.tables().complete_shape(uid, request)
+        complete_shape(self.core.tables(), uid, request)
     }
 
     pub fn refusal_of_change(&self, job: JobId, change: &Change) -> Option<String> {
-        let error = self.core.tables().check_change(job, change).err()?;
+        let error = check_change(self.core.tables(), job, change).err()?;
         Some(error.to_string())
     }
 
     pub fn refusal_of_suspension(&self, job: JobId, is_suspended: bool) -> Option<String> {
-        let error = self.core.tables().check_suspension(job, is_suspended).err()?;
+        let error = check_suspension(self.core.tables(), job, is_suspended).err()?;
         Some(error.to_string())
     }
 
     pub fn refusal_of_task_suspension(&self, job: JobId, tasks: &Array) -> Option<String> {
-        let error = self.core.tables().check_task_suspension(job, tasks).err()?;
+        let error = check_task_suspension(self.core.tables(), job, tasks).err()?;
         Some(error.to_string())
     }
 

@@ -12,6 +12,7 @@ use dc_model::TimeSpec;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::{FailoverMemberRow, HeadHostStatus};
 use dcsched_core::alarm::{AlarmCondition, AlarmKey, HealthFinding};
+use dcsched_core::cluster::find_stuck_job;
 use dcsched_core::cluster::{Cluster, NodeView};
 use dcsched_core::wall_clock::CLOCK_TOLERANCE_NS;
 use std::collections::BTreeMap;
@@ -228,7 +229,7 @@ impl HealthView<'_> {
         if !self.core.tables().unreported_nodes().is_empty() {
             return Some(HealthFinding::Unclear);
         }
-        let stuck = self.core.tables().find_stuck_job(clock::now())?;
+        let stuck = find_stuck_job(self.core.tables(), clock::now())?;
         HealthFinding::from_thresholds(stuck.waited_ns, 0, limit_ns, || {
             let job = stuck.job;
             let waited = timespec_from_seconds(stuck.waited_ns / 1_000_000_000);

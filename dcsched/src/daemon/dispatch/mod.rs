@@ -44,6 +44,7 @@ use crate::daemon::subscriptions::Subscriptions;
 use dc_config::SiteConfig;
 use dc_job::silence::SilenceJudge;
 use dc_model::Tick;
+use dcsched_core::cluster::pass_counts;
 use dcsched_core::cluster::{Cluster, ClusterAction, ClusterEvent};
 
 /// The core and the components of a running scheduler.
@@ -93,7 +94,7 @@ impl Daemon {
         let mut actions = std::mem::take(&mut self.actions);
         let now = clock::now();
         self.core.step(now, event, &mut actions);
-        self.statistics.on_step(self.core.tables().pass_counts(), now);
+        self.statistics.on_step(pass_counts(self.core.tables()), now);
         let done = actions.drain(..).try_for_each(|action| self.perform_action(action));
         self.actions = actions;
         self.accounting.forget_reported_end();

@@ -16,6 +16,7 @@ use dc_model::wire::{EndReport, FromStarter, ToStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{ClusterEvent, ControlEvent, DuplicateNode, JobId, NodeId, Target};
+use dcsched_core::cluster::{is_preemption_enabled, is_refused_by_nodes};
 use tracing::warn;
 
 const REBOOT_FAILURE_CHARS_MAX: usize = 200;
@@ -204,7 +205,7 @@ impl Daemon {
         if is_lasting
             && self.core.tables().is_node_in_service(node)
             && let Some(id) = self.core.tables().job_by_uuid(job)
-            && self.core.tables().is_refused_by_nodes(id)
+            && is_refused_by_nodes(self.core.tables(), id)
         {
             self.step_core(ClusterEvent::Stop { job: id, reason: StopReason::Error })?;
         }
@@ -300,7 +301,7 @@ impl Daemon {
         }
         // The core needs the checkpoint counts if a queue preempts, and learns from them that a kernel uses dc.
         let saves = polls_for_checkpoints || ranks.iter().any(|rank| rank.checkpoints > 0);
-        if saves || self.core.tables().is_preemption_enabled() {
+        if saves || is_preemption_enabled(self.core.tables()) {
             self.step_core(ClusterEvent::Checkpoints {
                 job,
                 progress: ranks.clone(),

@@ -15,6 +15,7 @@ use dc_model::JobUuid;
 use dc_model::cluster::{PolicyRequest, SchedulerQuery, ToClient};
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
+use dcsched_core::cluster::{fair_share_rows, priority_factors, priority_weights, queue_rows};
 use std::time::Instant;
 
 impl Daemon {
@@ -69,8 +70,8 @@ impl Daemon {
         let answer = match query {
             SchedulerQuery::QueueStatus => ToClient::QueueStatus {
                 request,
-                queues: self.core.tables().queue_rows(),
-                shares: self.core.tables().fair_share_rows(),
+                queues: queue_rows(self.core.tables()),
+                shares: fair_share_rows(self.core.tables()),
             },
             SchedulerQuery::Site => ToClient::Site {
                 request,
@@ -116,10 +117,10 @@ impl Daemon {
                 let jobs = ids
                     .iter()
                     .take(SchedulerQuery::LABEL_JOBS_MAX)
-                    .map(|id| self.core.tables().priority_factors(JobId(*id)));
+                    .map(|id| priority_factors(self.core.tables(), JobId(*id)));
                 ToClient::Priorities {
                     request,
-                    weights: self.core.tables().priority_weights(),
+                    weights: priority_weights(self.core.tables()),
                     jobs: jobs.collect(),
                 }
             }

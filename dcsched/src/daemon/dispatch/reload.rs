@@ -15,6 +15,7 @@ use crate::site_policy::SitePolicy;
 use dc_config::{ConfigDiff, EffectiveSetting, SiteConfig};
 use dc_model::cluster::ToClient;
 use dc_model::cluster::definitions::DefinitionChange;
+use dcsched_core::cluster::policy_warnings;
 use tracing::{info, warn};
 
 /// The tables of dc.toml whose changes are reported by their keys.
@@ -191,7 +192,7 @@ impl Daemon {
         }
         lines.extend(self.settings.site_policy.warnings.iter().cloned());
         lines.extend(queues::unknown_node_warning(&self.core, &self.settings.site_policy));
-        lines.extend(self.core.tables().policy_warnings());
+        lines.extend(policy_warnings(self.core.tables()));
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.listeners.tls {
             tls.set_limits(self.settings.connection_limits);

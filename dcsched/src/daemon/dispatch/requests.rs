@@ -15,6 +15,7 @@ use crate::daemon::subscriptions::{AttachRequest, SubscriptionSource};
 use dc_model::JobUuid;
 use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{CancelOutcome, FromClient, SchedulerQuery, ToClient};
+use dcsched_core::cluster::must_step_wait;
 use dcsched_core::cluster::{ClusterEvent, JobId};
 use tracing::info;
 
@@ -272,7 +273,7 @@ impl Daemon {
                         .is_script_unreported(JobId(*allocation), self.connections.enclosing_task(connection))
             }
             FromClient::Submit { resource_request, .. } => {
-                self.core.tables().must_step_wait(resource_request)
+                must_step_wait(self.core.tables(), resource_request)
             }
             FromClient::Query { query: SchedulerQuery::Variables { job, task }, .. } => {
                 self.core.tables().is_script_unreported(JobId(*job), *task)

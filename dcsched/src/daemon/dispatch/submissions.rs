@@ -18,6 +18,7 @@ use crate::daemon::submit_filter::{self, FilterSubject};
 use dc_model::JobUuid;
 use dc_model::cluster::{After, FromClient, ResourceRequest, ToClient, When};
 use dc_model::job::JobRecord;
+use dcsched_core::cluster::adapt_own_job;
 use dcsched_core::cluster::{ClusterEvent, JobId};
 use std::task::Poll;
 use std::time::Instant;
@@ -223,7 +224,7 @@ impl Daemon {
             }
             let Some(due) = self.journal.notifications_mut().take_due() else { break };
             let Some(mut job) = self.journal.aux_state().notifications.job_of(due) else { continue };
-            self.core.tables().adapt_own_job(job.uid, &mut job.wants);
+            adapt_own_job(self.core.tables(), job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, due.key(), job.wants, &job.record)? {
                 due.on_refused(&mut self.journal, job.uid, &why)?;
             }
@@ -241,7 +242,7 @@ impl Daemon {
                 self.step_core(ClusterEvent::MergeEnded { job: id, status: dc_model::exit::DC_ERROR })?;
                 continue;
             };
-            self.core.tables().adapt_own_job(job.uid, &mut job.wants);
+            adapt_own_job(self.core.tables(), job.uid, &mut job.wants);
             if let Err(why) = self.submit_on_behalf_of(job.uid, key, job.wants, &job.record)?
                 && self.node_merges.on_refused(id)
             {

@@ -381,7 +381,7 @@ impl SchedulerJournal {
         if !is_idle || !is_snapshot_due(self.tail_bytes, self.snapshot_bytes) {
             return Ok(());
         }
-        let state = self.aux_state.append_to_snapshot(core.snapshot());
+        let state = self.aux_state.append_to_snapshot(core.tables().snapshot());
         debug!(bytes = state.len(), "a snapshot begins");
         self.snapshot_bytes = state.len() as u64;
         match self.store.snapshot(state, self.last_record) {

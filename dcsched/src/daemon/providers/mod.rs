@@ -11,6 +11,7 @@ use dc_config::SiteConfig;
 use dc_model::Tick;
 use dc_model::cluster::NodeState;
 use dc_net::KeyFingerprint;
+use dcsched_core::cluster::node_demands;
 use dcsched_core::cluster::{Cluster, NodeId};
 use dcsched_core::provider::{
     LoanUsage, NodeLoan, ProviderNodeDemand, ProviderOrder, ProviderPlanner, ProviderRules,
@@ -190,7 +191,7 @@ impl NodeProviders {
 
     /// Lets each provider decide whether to request or give back nodes, and starts at most one Slurm command.
     pub fn decide(&mut self, core: &Cluster, config: &SiteConfig, listeners: &SchedulerListeners, now: Tick) {
-        let mut demands = core.tables().node_demands(now);
+        let mut demands = node_demands(core.tables(), now);
         for index in 0..self.sources.len() {
             let source = &mut self.sources[index];
             if !std::mem::replace(&mut source.has_done_dry_run, true) {

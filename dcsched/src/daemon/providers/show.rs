@@ -4,6 +4,7 @@ use super::{NodeProviders, ProviderInstance, slurm};
 use crate::daemon::clock;
 use crate::daemon::text::truncate_text;
 use dc_model::cluster::{NodeRow, NodeState};
+use dcsched_core::cluster::node_demand_of;
 use dcsched_core::cluster::{Cluster, JobId};
 use dcsched_core::provider::NodeLoan;
 
@@ -84,7 +85,7 @@ impl NodeProviders {
 
     /// Explains what each provider does for a job that lacks cores.
     pub fn explain_node_demand(&self, core: &Cluster, job: JobId) -> String {
-        let Some(demand) = core.tables().node_demand_of(clock::now(), job) else { return String::new() };
+        let Some(demand) = node_demand_of(core.tables(), clock::now(), job) else { return String::new() };
         let lines = self.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {
             Ok(_) => self.describe_provider(source),
             Err(why) => format!("provider {} is not asked: {why}\n", source.config.name),

@@ -19,6 +19,7 @@ use dc_model::cluster::query::privacy::{Audience, Listed};
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::{Array, JobRecord};
 use dc_model::{GresCounts, SubtaskId, Tick};
+use dcsched_core::cluster::job_priority;
 use dcsched_core::cluster::{
     Cluster, JobId, JobKind, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
 };
@@ -174,7 +175,7 @@ impl JobListing<'_> {
                 _ => caller.audience(view.uid()),
             };
             let mut job = self.job_detail(&view, selection.include_files && audience == Audience::Owner, now);
-            job.priority = self.core.tables().job_priority(view.id);
+            job.priority = job_priority(self.core.tables(), view.id);
             self.show_epilogs(&view, &mut job.runs);
             let mut job = job.shown_to(audience);
             for run in &mut job.runs {

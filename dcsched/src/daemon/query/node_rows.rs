@@ -9,6 +9,7 @@ use crate::daemon::text::truncate_text;
 use dc_model::cluster::{NodeRow, NodeState, PolicyRequest, SchedulingInfo};
 use dcsched_core::cluster::Refusal;
 use dcsched_core::cluster::{Cluster, JobId, NodeId, NodeView};
+use dcsched_core::cluster::{eligible_node_filter, maintenance_texts};
 
 /// What the rows of nodes are built from.
 pub struct NodeListing<'a> {
@@ -46,7 +47,7 @@ impl NodeListing<'_> {
         scheduling: &SchedulingInfo,
         policy: &PolicyRequest,
     ) -> Result<Vec<NodeRow>, Refusal> {
-        let is_allowed = self.core.tables().eligible_node_filter(uid, scheduling, policy)?;
+        let is_allowed = eligible_node_filter(self.core.tables(), uid, scheduling, policy)?;
         let mut rows = self.rows_with_future_nodes();
         rows.retain(|row| is_allowed(&row.name));
         Ok(rows)
@@ -100,7 +101,7 @@ impl NodeListing<'_> {
             .core
             .status()
             .node_control_text(view.id)
-            .or_else(|| self.core.tables().maintenance_texts(view.id).next())
+            .or_else(|| maintenance_texts(self.core.tables(), view.id).next())
             .or_else(|| self.providers.describe_node_origin(view.name()));
         NodeRow {
             memory_used_bytes: view.memory_used_bytes(),

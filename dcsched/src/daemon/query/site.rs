@@ -8,11 +8,12 @@ use dc_model::cluster::query::detail::{ClusterInfo, SchedulerFacts};
 use dc_model::cluster::{QueueAccessRow, ReservationRow, ReservationRules, SchedulingInfo, SiteStatus};
 use dc_model::job::SUBTASKS_MAX;
 use dc_model::syntax::hostlist;
-use dcsched_core::cluster::{Cluster, JobId, QosPolicy, SchedulingPolicy};
+use dcsched_core::cluster::{Cluster, JobId, QosPolicy, SchedulingPolicy, site_info};
+use dcsched_core::cluster::{accounts_of_user, default_queue, is_preemption_enabled, reservation_job_count};
 use jiff::{Timestamp, ToSpan};
 
 pub fn site_status(core: &Cluster, policy: &PolicySettings, in_force: &SchedulingPolicy) -> SiteStatus {
-    let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..core.tables().site_info() };
+    let mut site = SiteStatus { reservations: reservation_rows(core, policy), ..site_info(core.tables()) };
     for (rules, queue) in site.queue_rules.iter_mut().zip(&policy.queues) {
         rules.access = queue_access(queue, &in_force.qos);
     }
@@ -55,7 +56,7 @@ fn reservation_rows(core: &Cluster, policy: &PolicySettings) -> Vec<ReservationR
             until_ms: unix_ms(time.end),
             users: reservation.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
             accounts: reservation.accounts.clone().unwrap_or_default(),
-            jobs: core.tables().reservation_job_count(index),
+            jobs: reservation_job_count(core.tables(), index),
             rules: ReservationRules {
                 cores: reservation.cores,
                 repeat: reservation.repeat.map(|repeat| repeat.word().to_owned()),
@@ -84,14 +85,14 @@ pub fn cluster_info_for_user(core: &Cluster, settings: &DaemonSettings, uid: u32
         lease_ms: settings.lease_ms(),
         jobs_max: settings.core.jobs_max as u64,
         tasks_max: settings.subtasks_max.min(SUBTASKS_MAX.into()),
-        accounts: core.tables().accounts_of_user(uid),
-        queue: core.tables().default_queue(uid),
+        accounts: accounts_of_user(core.tables(), uid),
+        queue: default_queue(core.tables(), uid),
         now_ms: clock::unix_ms(),
         refuses_mpi_gather: !settings.core.allows_mpi_gather,
         scheduler: SchedulerFacts {
             uid: settings.own_uid,
             grace_max_ms: settings.grace_max_ms,
-            has_preemption: core.tables().is_preemption_enabled(),
+            has_preemption: is_preemption_enabled(core.tables()),
         },
     }
 }

@@ -5,6 +5,7 @@ use crate::daemon::clock;
 use crate::daemon::node_names::node_name;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::ExpectedStart;
+use dcsched_core::cluster::forecast_starts;
 use dcsched_core::cluster::{Cluster, ForecastStart};
 
 /// A forecast is reused for this many times as long as it took.
@@ -24,7 +25,7 @@ impl StartForecast {
         if began < self.valid_until {
             return;
         }
-        self.starts = core.tables().forecast_starts();
+        self.starts = forecast_starts(core.tables());
         let took = clock::now().saturating_sub(began);
         if core.tables().job_ids().nth(REUSED_JOBS_MIN).is_some() {
             self.valid_until = began.saturating_add(took * REUSE_FACTOR);

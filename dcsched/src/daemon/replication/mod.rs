@@ -1,4 +1,4 @@
-//! The journal's log in etcd, and the leader's side of it. `crate::failover` has the standby, which becomes a daemon.
+//! The journal's log in etcd, and the leader's side of it. dcsched/src/failover/ has the standby, which becomes a daemon.
 
 mod compaction;
 pub(crate) mod keys;

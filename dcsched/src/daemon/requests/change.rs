@@ -10,6 +10,7 @@ use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{Change, Hold};
 use dc_model::format::count_with_noun;
 use dc_model::job::Array;
+use dcsched_core::cluster::check_change;
 use dcsched_core::cluster::{Cluster, JobId, JobView};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -54,7 +55,7 @@ pub fn check_changes(
         {
             own.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
         }
-        core.tables().check_change(id, &own).map_err(|why| refusal(why.to_string()))?;
+        check_change(core.tables(), id, &own).map_err(|why| refusal(why.to_string()))?;
         if own.requeue {
             let tasks = requeued_tasks(core, id, &own);
             core.status()

@@ -15,6 +15,7 @@ use dc_model::job::Array;
 use dc_model::slurm::DEFAULT_PARTITION;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{Cluster, ClusterEvent, ControlEvent, JobId, NodeId};
+use dcsched_core::cluster::{check_suspension, check_task_suspension};
 use tracing::info;
 
 /// The events for an order, and the lines of its reply; or why it is refused.
@@ -162,7 +163,7 @@ impl OrderCheck<'_> {
     }
 
     fn check_task_suspend_order(&self, job: JobId, tasks: &Array, is_suspended: bool) -> CheckedOrder {
-        let running = self.core.tables().check_task_suspension(job, tasks)?;
+        let running = check_task_suspension(self.core.tables(), job, tasks)?;
         let was_suspended = self.core.tables().is_suspended(job)
             || running.iter().any(|task| self.core.tables().task_suspended_since(job, *task).is_some());
         let subject = count_with_noun(running.len() as u64, "task", "tasks");
@@ -180,7 +181,7 @@ impl OrderCheck<'_> {
         let mut events = Vec::new();
         let mut lines = Vec::new();
         for job in jobs.iter().copied().map(JobId) {
-            self.core.tables().check_suspension(job, is_suspended)?;
+            check_suspension(self.core.tables(), job, is_suspended)?;
             if is_suspended {
                 lines.push(format!("job {job} is suspended"));
             } else if self.core.tables().is_suspended(job)

@@ -6,6 +6,7 @@ use crate::site_policy::SitePolicy;
 use dc_cli::zone::local_zone;
 use dc_config::policy::PolicySettings;
 use dc_model::Tick;
+use dcsched_core::cluster::policy_hold_with_update_keys;
 use dcsched_core::cluster::{Cluster, ClusterEvent};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ pub fn policy_event(
 pub fn held_job_warnings(core: &Cluster) -> Vec<String> {
     let mut reasons = BTreeMap::new();
     for id in core.tables().job_ids() {
-        if let Some(reason) = core.tables().policy_hold_with_update_keys(id) {
+        if let Some(reason) = policy_hold_with_update_keys(core.tables(), id) {
             let (_, count) = reasons.entry(reason).or_insert((id, 0));
             *count += 1;
         }

@@ -16,6 +16,7 @@ use dc_model::cluster::{LimitResource, LimitScope};
 use dc_model::cluster::{ResourceRequest, ToClient};
 use dc_model::job::JobOptions;
 use dcsched_core::cluster::{ClientRequestId, Cluster, JobId};
+use dcsched_core::cluster::{default_time_ns, time_limit_warning};
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 
@@ -45,7 +46,7 @@ pub fn submission_limits(
 ) -> SubmissionLimits {
     SubmissionLimits {
         bytes_max: settings.submit_bytes_max,
-        task_time_s: core.tables().default_time_ns(uid, wants).map(|ns| (ns / 1_000_000_000) as u32),
+        task_time_s: default_time_ns(core.tables(), uid, wants).map(|ns| (ns / 1_000_000_000) as u32),
         subtasks_left: settings.subtasks_max.saturating_sub(job_cache.live_subtask_count()),
         user_subtasks_max: settings
             .site_policy
@@ -177,7 +178,7 @@ impl Submissions {
         };
         let mut warnings = Vec::new();
         if let Some(view) = core.tables().job(job) {
-            warnings.extend(core.tables().time_limit_warning(view.resource_request()));
+            warnings.extend(time_limit_warning(core.tables(), view.resource_request()));
             warnings.extend(mail_warning(settings, &view));
         }
         warnings.extend(remarks.warning);

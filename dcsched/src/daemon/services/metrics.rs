@@ -13,6 +13,7 @@ use dc_model::cluster::{JobState, NodeState};
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::CurrentUsage;
 use dc_sys::mailbox::Mailbox;
+use dcsched_core::cluster::find_stuck_job;
 use dcsched_core::cluster::{Cluster, NodeView};
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
@@ -291,7 +292,7 @@ fn write_alarm_metrics(text: &mut String, view: &HealthView<'_>) {
     write_clock_metrics(text, view);
     let help = "Start of the last good backup, since 1970; 0 if none is known";
     write_metric_family(text, "backup_time_seconds", help, "", [("", view.last_backup_s())]);
-    let waited_s = match view.core.tables().find_stuck_job(clock::now()) {
+    let waited_s = match find_stuck_job(view.core.tables(), clock::now()) {
         Some(stuck) => stuck.waited_ns / 1_000_000_000,
         None => 0,
     };

@@ -16,6 +16,7 @@ use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
 use dcsched_core::cluster::{
     ArrayTaskNeed, Cluster, DecodedSubmission, JobSubmission, ShapeRules, is_large_job,
 };
+use dcsched_core::cluster::{complete_shape, subtask_memory_rules};
 use runtime_estimate::runtime_estimate_key;
 use std::path::Path;
 use std::sync::Arc;
@@ -82,8 +83,8 @@ impl RawSubmission {
     }
 
     pub fn apply_queue_defaults(&mut self, core: &Cluster) {
-        self.needs.of_array_task = core.tables().complete_shape(self.uid, &mut self.wants);
-        self.needs.memory_rules = core.tables().subtask_memory_rules(self.uid, &self.wants);
+        self.needs.of_array_task = complete_shape(core.tables(), self.uid, &mut self.wants);
+        self.needs.memory_rules = subtask_memory_rules(core.tables(), self.uid, &self.wants);
     }
 }
 

@@ -18,6 +18,7 @@ use dc_model::job::{
 use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::hostlist;
 use dc_model::{CpuSet, JobUuid, RestartCauseSet, Tick, Topology};
+use dcsched_core::cluster::default_time_ns;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::collections::BTreeMap;
@@ -293,7 +294,7 @@ impl ExportReplay<'_> {
         let mut sent =
             RawSubmission::new(uid, record.uuid.0, Box::new(request), dc_spool::job::encode(&record));
         sent.apply_queue_defaults(&self.site.core);
-        let default_s = self.site.core.tables().default_time_ns(uid, &sent.wants).map(|ns| ns / SECOND_NS);
+        let default_s = default_time_ns(self.site.core.tables(), uid, &sent.wants).map(|ns| ns / SECOND_NS);
         let limits = SubmissionLimits {
             bytes_max: usize::MAX,
             subtasks_left: self.config.scheduler.subtasks_max,

@@ -25,6 +25,7 @@ use dcsched_core::cluster::{
     Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
     NodeRegistration,
 };
+use dcsched_core::cluster::{complete_shape, is_preemption_enabled};
 use std::collections::{BTreeMap, VecDeque};
 
 pub const SECOND_NS: u64 = 1_000_000_000;
@@ -256,7 +257,7 @@ impl SimSite {
         let mut work = SiteJobWorkload::single_subtask(run_time_ns);
         work.is_array = array_tasks.is_some();
         work.subtasks = array_tasks.unwrap_or(1);
-        if let Some(need) = self.core.tables().complete_shape(UID, &mut request) {
+        if let Some(need) = complete_shape(self.core.tables(), UID, &mut request) {
             work.cores = need.cores;
             work.mem_bytes = need.mem_bytes;
         }
@@ -268,9 +269,13 @@ impl SimSite {
     pub fn restart(&mut self, rules: ClusterEvent) -> Option<()> {
         let mut replayed = Cluster::new(sim_cluster_config()).with_spec_decoder(spec_of);
         self.journal.as_ref()?.iter().try_for_each(|record| replayed.replay(record, spec_of).ok())?;
-        self.core = Cluster::from_snapshot(sim_cluster_config(), &replayed.snapshot().to_vec(), &mut spec_of)
-            .ok()?
-            .with_spec_decoder(spec_of);
+        self.core = Cluster::from_snapshot(
+            sim_cluster_config(),
+            &replayed.tables().snapshot().to_vec(),
+            &mut spec_of,
+        )
+        .ok()?
+        .with_spec_decoder(spec_of);
         self.running.clear();
         self.step(rules);
         self.step(ClusterEvent::Start);
@@ -378,7 +383,7 @@ impl SimSite {
             Some(forced) => (0, *forced),
             None => (run_time_ns, Outcome::Exited(work.fails.into())),
         };
-        if self.core.tables().is_preemption_enabled() && !outcome.is_start_failure() {
+        if is_preemption_enabled(self.core.tables()) && !outcome.is_start_failure() {
             let report = Box::new(FromStarter::Started { subtask, attempt, pid: 1, from: None });
             self.pending_start_reports.push_back(ClusterEvent::StarterReport {
                 node,

@@ -63,9 +63,9 @@ pub fn state(data: &[u8]) {
         Cluster::from_snapshot(ClusterConfig::default(), bytes, &mut |_, record| fake_job_spec(record))
     };
     let Ok(mut cluster) = read(data) else { return };
-    let bytes = cluster.snapshot().to_vec();
+    let bytes = cluster.tables().snapshot().to_vec();
     let again = read(&bytes).expect("what was written can be read");
-    assert_eq!(again.projection(), cluster.projection());
+    assert_eq!(again.tables().projection(), cluster.tables().projection());
     cluster.step(0, ClusterEvent::Start, &mut Vec::new());
 }
 
@@ -73,7 +73,7 @@ pub fn state_seeds() -> Vec<Vec<u8>> {
     let mut cluster = Cluster::new(ClusterConfig::default());
     let mut out = Vec::new();
     cluster.step(0, ClusterEvent::Start, &mut out);
-    let empty = cluster.snapshot().to_vec();
+    let empty = cluster.tables().snapshot().to_vec();
     for key in 1..4u8 {
         let record: Vec<u8> = (0..key).map(|_| 1).collect();
         let job = dcsched_core::cluster::JobSubmission {
@@ -88,5 +88,5 @@ pub fn state_seeds() -> Vec<Vec<u8>> {
         };
         cluster.step(0, ClusterEvent::Submit { request: 1, job: Box::new(job) }, &mut out);
     }
-    [vec![empty, cluster.snapshot().to_vec()], super::aux_records::seeds()].concat()
+    [vec![empty, cluster.tables().snapshot().to_vec()], super::aux_records::seeds()].concat()
 }

@@ -6,8 +6,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each is a crate's source, and a folder in it whose modules are in layers.
-const LAYERED_FOLDERS: [(&str, &str); 3] =
-    [("crates/starter/src", ""), ("dcrun/run/src", ""), ("dcsched/src", "daemon")];
+const LAYERED_FOLDERS: [(&str, &str); 8] = [
+    ("crates/starter/src", ""),
+    ("dcrun/run/src", ""),
+    ("dcsched/src", ""),
+    ("dcsched/src", "daemon"),
+    ("dcsched/fit/src", ""),
+    ("dcsched/core/src", "cluster"),
+    ("dcsched/core/src", "cluster/planning"),
+    ("dcsched/core/src", "cluster/runs"),
+];
 
 fn add_source_files(directory: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap() {
@@ -24,7 +32,11 @@ fn add_source_files(directory: &Path, files: &mut Vec<PathBuf>) {
 /// The modules of a folder, each with the first names of the paths into that folder which it has.
 fn imports_in(source: &str, folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     let root = workspace_root().join(source).join(folder);
-    let from_crate = if folder.is_empty() { "crate::".to_owned() } else { format!("crate::{folder}::") };
+    let from_crate = if folder.is_empty() {
+        "crate::".to_owned()
+    } else {
+        format!("crate::{}::", folder.replace('/', "::"))
+    };
     let mut files = Vec::new();
     add_source_files(&root, &mut files);
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();

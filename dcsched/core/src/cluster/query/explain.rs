@@ -1,14 +1,28 @@
 //! Explanations for users: why a job waits, and why a node is in its state.
 
-use super::wording::count;
-use crate::cluster::admission::aftercorr;
-use crate::cluster::shape::ShapeDemand;
-use crate::cluster::state::live_job::LiveJob;
-use crate::cluster::{JobId, NodeId, Status, Tables};
+use super::status::{
+    backfill_reservation_text, explain_node_reservations, explain_priority, latest_start_text,
+};
+use crate::cluster::planning::admission::aftercorr;
+use crate::cluster::planning::admission::shape::{lowered_maximum_reason, shape_on_idle_nodes};
+use crate::cluster::planning::demand::features::meets_constraint;
+use crate::cluster::planning::demand::node_fit::nodes_needed;
+use crate::cluster::planning::demand::queue_nodes::is_node_in_job_queue;
+use crate::cluster::planning::demand::shape::shape_demand;
+use crate::cluster::planning::placement::gres::gres_shortage_text;
+use crate::cluster::planning::priority::multifactor::job_ahead_of;
+use crate::cluster::planning::rules::blocking::blocking_rule_text;
+use crate::cluster::planning::rules::core_caps::core_caps_text;
+use crate::cluster::query::Status;
+use crate::cluster::runs::nodes::reboot;
+use crate::cluster::runs::nodes::start_failure::has_enough_other_nodes;
 use dc_job::job::JobPhase;
 use dc_model::cluster::query::privacy::Audience;
 use dc_model::cluster::{MemoryRequest, NodeRequest, NodeState, ResourceRequest};
 use dc_model::syntax::size::format_size;
+use dc_model::{JobId, NodeId};
+use dcsched_fit::{ShapeDemand, count};
+use dcsched_state::{LiveJob, Tables};
 
 impl Status<'_> {
     /// Explains to the user why a job is not running; empty where there is nothing to say.
@@ -16,7 +30,7 @@ impl Status<'_> {
     pub fn pending_reason_text(self, id: JobId) -> String {
         let tables = self.tables;
         let Some(live) = tables.jobs.live(id) else { return String::new() };
-        let Some(entry) = tables.jobs.get(id) else { return String::new() };
+        let entry = &tables.jobs[id];
         if live.ended_at.is_none() && tables.is_suspended(id) {
             let outer = entry.resource_request.allocation.unwrap_or(id);
             return format!("suspended: an operator's dcctl continue {outer} lets it go on");
@@ -52,7 +66,7 @@ impl Status<'_> {
         if let Some(claim) = self.preemption.preemption_wait_text(tables, id) {
             return claim;
         }
-        if let Some(rule) = tables.blocking_rule_text(id) {
+        if let Some(rule) = blocking_rule_text(tables, id) {
             return rule;
         }
         if let Some(nodes) = self.power.awaited_nodes_text(tables, id) {
@@ -61,7 +75,7 @@ impl Status<'_> {
         if tables.jobs.is_undecoded(id)
             && tables.pass.backfill_of(id).is_none()
             && tables.durable.nodes.keys().any(|node| tables.is_node_usable(*node))
-            && let Some(first) = tables.job_ahead_of(id)
+            && let Some(first) = job_ahead_of(tables, id)
         {
             return format!("waits for its turn: job {first} and others are before it");
         }
@@ -69,7 +83,7 @@ impl Status<'_> {
             let text = aftercorr::aftercorr_wait_text(tables, id).or_else(|| tables.held_tasks_text(id));
             return text.unwrap_or_default();
         }
-        node_wait_text(tables, id, live, &entry.resource_request, self.audience) + &tables.core_caps_text(id)
+        node_wait_text(tables, id, live, &entry.resource_request, self.audience) + &core_caps_text(tables, id)
     }
 
     /// Describes a job's state, cores and pending reason in several lines.
@@ -101,7 +115,7 @@ impl Status<'_> {
         }
         let demand = live.core_demand();
         // A script's own demand is the one core that it is launched on.
-        if live.ended_at.is_none() && demand.cores > 0 && self.tables.shape_demand(id).is_none() {
+        if live.ended_at.is_none() && demand.cores > 0 && shape_demand(self.tables, id).is_none() {
             let cores = count(demand.cores, if nodes.is_empty() { "core" } else { "more core" });
             text += &match demand.piece {
                 ..2 => format!("it has work for {cores}\n"),
@@ -111,13 +125,13 @@ impl Status<'_> {
                 piece => format!("it has work for {cores}, and needs {piece} of them on one node\n"),
             };
         }
-        text.extend(self.tables.explain_priority(id));
+        text.extend(explain_priority(self.tables, id));
         text += &self.preemption.explain_preemption(self.tables, id);
         text += &self.moves.explain_moves(self.tables, id);
         let reason = self.pending_reason_text(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");
-            text.extend(self.tables.latest_start_text(id));
+            text.extend(latest_start_text(self.tables, id));
         }
         text
     }
@@ -154,7 +168,7 @@ impl Status<'_> {
                  start dcd there; dcd doctor checks the host\n"
             }
         }
-        text += &self.tables.explain_node_reservations(id);
+        text += &explain_node_reservations(self.tables, id);
         for job in node.jobs() {
             if let Some(live) = self.tables.jobs.live(job) {
                 let cores = match self.tables.allocation_cores(job).find(|(node, _)| *node == id) {
@@ -190,8 +204,8 @@ fn node_wait_text(
     };
     eligible.retain(|node| {
         request.allows_node(tables.node_name(*node))
-            && tables.is_node_in_job_queue(id, *node)
-            && tables.meets_constraint(id, *node)
+            && is_node_in_job_queue(tables, id, *node)
+            && meets_constraint(tables, id, *node)
     });
     if eligible.is_empty() {
         return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them"
@@ -200,15 +214,15 @@ fn node_wait_text(
     let refuser = eligible.iter().copied().find(|node| tables.has_node_refused(*node, id));
     eligible.retain(|node| !tables.has_node_refused(*node, id));
     if let Some(node) = refuser
-        && (eligible.is_empty() || !tables.has_enough_other_nodes(id, |_| true))
+        && (eligible.is_empty() || !has_enough_other_nodes(tables, id, |_| true))
         && let Some(why) = refusal_text(live, node, audience)
     {
         return format!("{} cannot run it: {why}", tables.node_name(node));
     }
-    if let Some((_, reason)) = tables.lowered_maximum_reason(id) {
+    if let Some((_, reason)) = lowered_maximum_reason(tables, id) {
         return reason;
     }
-    if let Some(demand) = tables.shape_demand(id)
+    if let Some(demand) = shape_demand(tables, id)
         && !tables.is_inside_allocation(id)
     {
         let mut shortage = shape_shortage_text(tables, &demand, &eligible);
@@ -217,9 +231,9 @@ fn node_wait_text(
         }
         return format!("waits for {shortage}{}", turn_suffix(tables, id));
     }
-    let shortage = tables.gres_shortage_text(id, &eligible);
+    let shortage = gres_shortage_text(tables, id, &eligible);
     if let Some(reason) = shortage.or_else(|| memory_shortage_text(tables, id, &eligible)) {
-        return reason + &tables.backfill_reservation_text(id).unwrap_or_default();
+        return reason + &backfill_reservation_text(tables, id).unwrap_or_default();
     }
     core_shortage_text(tables, id, live, request, &eligible)
 }
@@ -233,9 +247,9 @@ fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) ->
     if !tables.durable.nodes.keys().any(|node| tables.will_node_return(*node)) {
         return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
     }
-    if let Some(demand) = tables.shape_demand(id)
+    if let Some(demand) = shape_demand(tables, id)
         && let Some(subqueue) = tables.queue_index.subqueue_of(id)
-        && let Err(refusal) = tables.shape_on_idle_nodes(request, &demand, subqueue.queue)
+        && let Err(refusal) = shape_on_idle_nodes(tables, request, &demand, subqueue.queue)
     {
         return refusal;
     }
@@ -244,10 +258,10 @@ fn no_usable_node_text(tables: &Tables, id: JobId, request: &ResourceRequest) ->
 
 /// A suffix for a job's pending reason: its backfill reservation, or else a job that is before it.
 fn turn_suffix(tables: &Tables, id: JobId) -> String {
-    if let Some(text) = tables.backfill_reservation_text(id) {
+    if let Some(text) = backfill_reservation_text(tables, id) {
         return text;
     }
-    match tables.job_ahead_of(id) {
+    match job_ahead_of(tables, id) {
         Some(first) => format!("; job {first} is before it"),
         None => String::new(),
     }
@@ -270,7 +284,7 @@ fn core_shortage_text(
     }
     let live_nodes = nodes.iter().filter_map(|node| tables.nodes.live(*node));
     let free = live_nodes.filter(|node| node.cores.free_count() >= demand.piece).count();
-    let needed = request.nodes_min.min(tables.nodes_needed(id));
+    let needed = request.nodes_min.min(nodes_needed(tables, id));
     let piece = count(demand.piece.max(1), "free core");
     if needed as usize > free {
         let verb = if free == 1 { "has" } else { "have" };
@@ -279,7 +293,7 @@ fn core_shortage_text(
     if free == 0 {
         return format!("waits for {piece} on a node");
     }
-    match tables.job_ahead_of(id) {
+    match job_ahead_of(tables, id) {
         Some(first) => format!("waits for its turn: job {first} is before it"),
         None => "waits for cores".to_owned(),
     }
@@ -326,4 +340,12 @@ fn memory_shortage_text(tables: &Tables, id: JobId, nodes: &[NodeId]) -> Option<
         return None;
     }
     Some(format!("waits for {} of memory on a node", format_size(bytes)))
+}
+
+impl Status<'_> {
+    /// What a reboot or power saving does to a node.
+    #[must_use]
+    pub fn node_control_text(self, node: NodeId) -> Option<String> {
+        reboot::reboot_text(self.tables, node).or_else(|| self.power.power_text(self.tables, node))
+    }
 }

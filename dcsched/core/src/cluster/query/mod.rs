@@ -1,36 +1,33 @@
 //! Read-only views of the cluster, and explanations for users.
 
-pub(super) mod explain;
-pub(super) mod node_jobs;
-mod node_view;
-pub(super) mod policy_warnings;
-mod reason_code;
-mod site_rows;
-pub(super) mod status;
-pub(super) mod stuck;
-pub(super) mod view;
-pub(crate) mod wording;
+pub(crate) mod explain;
+pub(crate) mod policy_warnings;
+pub(crate) mod reason_code;
+pub(crate) mod site_rows;
+pub(crate) mod status;
+pub(crate) mod stuck;
 
-use super::admission::dependencies::DependencyTracker;
-use super::jobs::ended_requeue::still_stopping;
-use super::jobs::step_failure::DeferredScriptEnds;
-use super::moves::drain::MovingDrains;
-use super::nodes::downtime::JobDowntimes;
-use super::power::PowerSaving;
-use super::preemption::claims::PreemptionState;
-use super::{Cluster, JobId, NodeId, Tables};
-use crate::cluster::Refusal;
+use crate::cluster::Cluster;
+use crate::cluster::planning::admission::dependencies::DependencyTracker;
+use crate::cluster::planning::admission::ended_requeue::still_stopping;
+use crate::cluster::planning::moves::drain::MovingDrains;
+use crate::cluster::planning::power::saving::PowerSaving;
+use crate::cluster::planning::preemption::claims::PreemptionState;
+use crate::cluster::planning::refusal::Refusal;
+use crate::cluster::runs::downtime::stalls::JobDowntimes;
+use crate::cluster::runs::jobs::step_failure::DeferredScriptEnds;
 use dc_model::cluster::query::privacy::Audience;
-use dc_model::{SubtaskId, Tick};
+use dc_model::{JobId, NodeId, SubtaskId, Tick};
+use dcsched_state::Tables;
 
 /// Why jobs wait and what happens to nodes, as far as that takes the components' state too.
 #[derive(Clone, Copy, Debug)]
 pub struct Status<'a> {
-    pub(super) tables: &'a Tables,
+    pub(crate) tables: &'a Tables,
     dependencies: &'a DependencyTracker,
     preemption: &'a PreemptionState,
     moves: &'a MovingDrains,
-    pub(super) power: &'a PowerSaving,
+    pub(crate) power: &'a PowerSaving,
     downtime: &'a JobDowntimes,
     deferred_ends: &'a DeferredScriptEnds,
     audience: Audience,
@@ -86,5 +83,16 @@ impl Cluster {
             deferred_ends,
             audience: Audience::Everyone,
         }
+    }
+
+    /// The known jobs with this number or a higher one.
+    pub fn job_ids_from(&self, first: JobId) -> impl Iterator<Item = JobId> {
+        self.tables.jobs.iter_from(first).map(|(id, _)| id)
+    }
+
+    /// Sequence number of the last journal record.
+    #[must_use]
+    pub fn last_seq(&self) -> u64 {
+        self.tables.journal.seq()
     }
 }

@@ -160,9 +160,9 @@ fn standby_archives_ended_jobs_like_its_leader() {
     for record in &world.records {
         standby.replay(record, |_, _| Some(spec(&[1, 1]))).unwrap();
     }
-    assert_ne!(standby.snapshot().to_vec(), world.cluster.snapshot().to_vec());
+    assert_ne!(standby.tables().snapshot().to_vec(), world.cluster.tables().snapshot().to_vec());
     [ended, running].into_iter().for_each(|job| standby.shrink_replayed_job(job));
-    assert_eq!(standby.snapshot().to_vec(), world.cluster.snapshot().to_vec());
+    assert_eq!(standby.tables().snapshot().to_vec(), world.cluster.tables().snapshot().to_vec());
 }
 
 #[test]

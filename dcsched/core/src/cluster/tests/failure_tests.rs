@@ -1,16 +1,19 @@
 //! Tests of outages, lost scripts and bad nodes.
 
 use super::{ARRAY_RECORD_TAG, SECOND, TestCluster, spec};
-use crate::cluster::{
-    ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
-    SchedulingPolicy, SiteCalendar,
-};
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::planning::submission::{DecodedSubmission, JobSubmission};
+use crate::cluster::runs::nodes::start_failure::is_refused_by_nodes;
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest, ShapeRequest};
 use dc_model::job::Array;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
 use dc_model::wire::FromStarter;
-use dc_model::{Attempt, JobEndState, JobUuid, LaunchStage, Outcome, Record, RestartCauseSet, SubtaskId};
+use dc_model::{
+    Attempt, JobEndState, JobId, JobUuid, LaunchStage, NodeId, Outcome, Record, RestartCauseSet, SubtaskId,
+};
+use dcsched_policy::{SchedulingPolicy, SiteCalendar};
+use dcsched_state::{ClusterAction, ClusterConfig};
 
 #[path = "gang_start_tests.rs"]
 mod gang_start;
@@ -325,7 +328,7 @@ fn script_refused_by_all_nodes_holds_no_cores() {
     let job = world.submit_batch(1, 1, script_request(1));
     for node in [NodeId(1), NodeId(2)] {
         assert_eq!(
-            (world.held_nodes(job), world.cluster.tables().is_refused_by_nodes(job)),
+            (world.held_nodes(job), is_refused_by_nodes(world.cluster.tables(), job)),
             (vec![node], false)
         );
         world.step(ClusterEvent::NodeRefusedJob {
@@ -335,7 +338,7 @@ fn script_refused_by_all_nodes_holds_no_cores() {
         });
         world.sync();
     }
-    assert_eq!((world.held_nodes(job), world.cluster.tables().is_refused_by_nodes(job)), (vec![], true));
+    assert_eq!((world.held_nodes(job), is_refused_by_nodes(world.cluster.tables(), job)), (vec![], true));
 }
 
 #[test]

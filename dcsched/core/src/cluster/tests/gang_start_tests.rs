@@ -1,9 +1,10 @@
 //! Tests of MPI jobs without restarts that a node refuses or cannot start.
 
 use super::{NO_DIRECTORY, TestCluster, spec};
-use crate::cluster::{ClusterEvent, DecodedSubmission, JobId, NodeId};
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::planning::submission::DecodedSubmission;
 use dc_model::cluster::ResourceRequest;
-use dc_model::{JobEndState, MpiFamily};
+use dc_model::{JobEndState, JobId, MpiFamily, NodeId};
 
 fn submit_gang(world: &mut TestCluster, ranks: usize, protects_files: bool) -> JobId {
     let record = vec![1; ranks];

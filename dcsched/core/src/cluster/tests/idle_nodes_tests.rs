@@ -1,12 +1,9 @@
 //! A job on idle nodes runs to its end or is refused, however unequal the nodes are.
 
 use super::{SECOND, TestCluster, spec};
-use crate::cluster::moves::drain::fits_on_other_nodes;
-use crate::cluster::shape::{ShapeDemand, ShapeRules};
-use crate::cluster::{
-    ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId, NodeRegistration,
-    QueuePolicy, SchedulingPolicy, SiteCalendar,
-};
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::planning::moves::drain::fits_on_other_nodes;
+use crate::cluster::planning::submission::{DecodedSubmission, JobSubmission};
 use dc_job::job::JobSpec;
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{
@@ -14,8 +11,12 @@ use dc_model::cluster::{
 };
 use dc_model::syntax::bind;
 use dc_model::{
-    CpuBind, CpuSet, GresCounts, GresDevice, JobUuid, MpiFamily, Outcome, RankDistribution, Topology,
+    CpuBind, CpuSet, GresCounts, GresDevice, JobId, JobUuid, MpiFamily, NodeId, Outcome, RankDistribution,
+    Topology,
 };
+use dcsched_fit::{ShapeDemand, ShapeRules};
+use dcsched_policy::{QueuePolicy, SchedulingPolicy, SiteCalendar};
+use dcsched_state::{ClusterAction, NodeRegistration};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -2,12 +2,14 @@
 
 use super::idle_nodes::{add_idle_node, try_submit};
 use super::{SECOND, TestCluster, spec};
-use crate::cluster::{ClusterEvent, DecodedSubmission, JobId, JobSubmission, SchedulingPolicy, SiteCalendar};
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::planning::submission::{DecodedSubmission, JobSubmission};
 use dc_model::cluster::{
     AllocationRequest, LimitResource, LimitScope, MemoryRequest, NodeRequest, RequiredNode, ResourceRequest,
     ShapeRequest,
 };
-use dc_model::{GresCounts, GresDevice, JobUuid, Outcome, Topology};
+use dc_model::{GresCounts, GresDevice, JobId, JobUuid, Outcome, Topology};
+use dcsched_policy::{SchedulingPolicy, SiteCalendar};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -1,9 +1,9 @@
 //! Tests of salloc and srun jobs that lose their client or a node.
 
 use super::{FIRST_SUBTASK, SECOND, TestCluster, script_request};
-use crate::cluster::{ClusterEvent, JobId, NodeId};
+use crate::cluster::event::ClusterEvent;
 use dc_model::cluster::ResourceRequest;
-use dc_model::{JobEndState, Outcome};
+use dc_model::{JobEndState, JobId, NodeId, Outcome};
 
 impl TestCluster {
     fn salloc(&mut self, request: ResourceRequest) -> JobId {

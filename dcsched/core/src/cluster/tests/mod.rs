@@ -1,15 +1,30 @@
 //! Tests of single events in small clusters without a network; docs/design/cluster-states.md is checked against the
 //! code.
 
-use super::{
-    Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
-    NodeRegistration,
-};
+mod allocation_tests;
+mod change_tests;
+mod control_tests;
+mod dependencies_tests;
+mod gather_tests;
+mod nearness_tests;
+mod occupancy_tests;
+mod old_tests;
+mod power_tests;
+mod run_tests;
+mod task_allocations_tests;
+
+use crate::cluster::Cluster;
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::planning::submission::{DecodedSubmission, JobSubmission};
 use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::{ClusterRecord, NodeRequest, ResourceRequest};
 use dc_model::wire::{EndReport, FromStarter};
-use dc_model::{Attempt, CpuSet, JobUuid, MpiFamily, Outcome, Rank, Record, StopReason, SubtaskId, Topology};
+use dc_model::{
+    Attempt, CpuSet, JobId, JobUuid, MpiFamily, NodeId, Outcome, Rank, Record, StopReason, SubtaskId,
+    Topology,
+};
+use dcsched_state::{ClusterAction, ClusterConfig, NodeRegistration};
 use std::collections::BTreeMap;
 
 #[path = "ended_tests.rs"]
@@ -587,11 +602,11 @@ fn snapshot_round_trips_and_rejects_truncation() {
     world.submit(2, &[2]);
     world.end_attempt(job, 0, Outcome::Exited(0));
     world.step(ClusterEvent::Drain { node: NodeId(1), drain: true, reason: "disk".to_owned() });
-    let bytes = world.cluster.snapshot().to_vec();
+    let bytes = world.cluster.tables().snapshot().to_vec();
     let mut of = |_: &ResourceRequest, bytes: &[u8]| Some(spec(bytes));
     let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut of).unwrap();
-    assert_eq!(again.projection(), world.cluster.projection());
-    assert_eq!(again.snapshot().to_vec(), bytes);
+    assert_eq!(again.tables().projection(), world.cluster.tables().projection());
+    assert_eq!(again.tables().snapshot().to_vec(), bytes);
     for cut in 0..bytes.len() {
         assert!(
             cut == 0 || Cluster::from_snapshot(ClusterConfig::default(), &bytes[..cut], &mut of).is_err()
@@ -668,11 +683,14 @@ fn a_node_that_was_forgotten_registers_anew() {
     let job = world.submit(1, &[1]);
     let b = world.add_node("a", 2);
     assert!(b > a && world.nodes_of(job) == [b]);
-    let bytes = world.cluster.snapshot().to_vec();
+    let bytes = world.cluster.tables().snapshot().to_vec();
     let mut of = |_: &ResourceRequest, bytes: &[u8]| Some(spec(bytes));
     let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut of).unwrap();
-    assert_eq!(again.projection(), world.cluster.projection());
-    assert_eq!(TestCluster::from_journal(world.records, world.now).cluster.projection(), again.projection());
+    assert_eq!(again.tables().projection(), world.cluster.tables().projection());
+    assert_eq!(
+        TestCluster::from_journal(world.records, world.now).cluster.tables().projection(),
+        again.tables().projection()
+    );
 }
 
 /// Bytes of a snapshot without state directories: one node, up. The first dcd to register gets its name.

@@ -1,10 +1,14 @@
 //! Tests of scripts whose srun steps lose a node.
 
 use super::{SECOND, TestCluster, script_request, spec, two_node_request};
-use crate::cluster::{ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId};
+use crate::cluster::event::ClusterEvent;
+use crate::cluster::planning::submission::{DecodedSubmission, JobSubmission};
 use dc_model::cluster::{Change, Hold, NodeRequest, ResourceRequest, StepRequest};
 use dc_model::job::Array;
-use dc_model::{Attempt, JobEndState, JobUuid, MpiFamily, Outcome, RankDistribution, StopReason};
+use dc_model::{
+    Attempt, JobEndState, JobId, JobUuid, MpiFamily, NodeId, Outcome, RankDistribution, StopReason,
+};
+use dcsched_state::ClusterAction;
 use std::sync::Arc;
 
 impl TestCluster {

@@ -1,10 +1,11 @@
 //! Tests of the time axis over a reboot, and of time that jobs lose to faults.
 
 use super::*;
-use crate::cluster::{Cluster, NodeRegistration};
+use crate::cluster::Cluster;
 use dc_model::Topology;
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::wire::EndReport;
+use dcsched_state::NodeRegistration;
 
 const TWO_HOURS: u64 = 7200 * SECOND;
 /// The time of the first start; nodes have booted a second before.
@@ -43,11 +44,12 @@ impl TestCluster {
         let Self { cluster, now, records, launched, .. } = self;
         let mut again = Cluster::new(ClusterConfig::default());
         records.iter().for_each(|record| again.replay(record, |_, bytes| Some(spec(bytes))).unwrap());
-        let decoded =
-            Cluster::from_snapshot(ClusterConfig::default(), &again.snapshot().to_vec(), &mut |_, it| {
-                Some(spec(it))
-            });
-        assert_eq!(decoded.unwrap().projection(), cluster.projection());
+        let decoded = Cluster::from_snapshot(
+            ClusterConfig::default(),
+            &again.tables().snapshot().to_vec(),
+            &mut |_, it| Some(spec(it)),
+        );
+        assert_eq!(decoded.unwrap().tables().projection(), cluster.tables().projection());
         again.set_last_seq(records.len() as u64);
         let mut world = Self { cluster: again, now: now + guess_ns, records, launched, actions: Vec::new() }
             .with_pausing_leases();

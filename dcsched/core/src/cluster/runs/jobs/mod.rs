@@ -1,0 +1,29 @@
+//! The life of jobs, allocations and steps. A job's actions start and stop other jobs, so these call each other.
+
+pub(crate) mod acks;
+pub(crate) mod allocation;
+pub(crate) mod apply;
+pub(crate) mod change;
+pub(crate) mod deadlines;
+pub(crate) mod dependencies;
+pub(crate) mod ended;
+pub(crate) mod ended_requeue;
+pub(crate) mod file_protection;
+pub(crate) mod gather;
+pub(crate) mod held_tasks;
+pub(crate) mod killed_steps;
+pub(crate) mod memory_retry;
+pub(crate) mod replacement;
+pub(crate) mod resume;
+pub(crate) mod script;
+pub(crate) mod start;
+pub(crate) mod starters;
+pub(crate) mod step;
+pub(crate) mod step_cores;
+pub(crate) mod step_failure;
+pub(crate) mod stop;
+pub(crate) mod suspend;
+pub(crate) mod task_allocations;
+pub(crate) mod tasks;
+pub(crate) mod undecoded;
+pub(crate) mod victims;
