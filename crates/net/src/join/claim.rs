@@ -9,6 +9,9 @@ use crate::names::{NAME_BYTES_MAX, PeerName, PeerRole};
 use crate::peers::{PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
 use thiserror::Error;
 
+/// Commands on the scheduler's own host name no node, and that host may have several nodes, each with a key for the job.
+const LOCAL_JOB_KEYS_MAX: u32 = 64;
+
 const JOB_KEY_PREFIX: &str = "_job.";
 const SIGNATURE_CONTEXT: &[u8] = b"dc enrol 1\0";
 
@@ -70,13 +73,18 @@ impl KeyOwnershipClaim {
         file: &mut PeersFile,
     ) -> Result<bool, KeyClaimError> {
         let fingerprint = self.verify(user)?;
-        let name = PeerName::parse(&format!("{JOB_KEY_PREFIX}{job}.{node}"))
-            .map_err(|_| KeyClaimError::BadSignature(user.clone()))?;
+        let name_of = |slot: u32| {
+            PeerName::parse(&format!("{JOB_KEY_PREFIX}{job}.{node}-{slot}"))
+                .map_err(|_| KeyClaimError::BadSignature(user.clone()))
+        };
         file.reload_if_changed()?;
         let peers = file.peers();
         if peers.get(fingerprint).is_some_and(|peer| peer.job() == Some(job)) {
             return Ok(false);
         }
+        let slots = if node == 0 { LOCAL_JOB_KEYS_MAX } else { 1 };
+        let is_free = |slot: &u32| matches!(name_of(*slot), Ok(name) if peers.find_by_name(PeerRole::Client, &name).is_none());
+        let name = name_of((0..slots).find(is_free).unwrap_or(0))?;
         if let Some(earlier) = peers.find_by_name(PeerRole::Client, &name) {
             file.try_remove(earlier.fingerprint)?;
         }
@@ -172,6 +180,17 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let file = PeersFile::create(&tmp.path().join("peers"), ClusterId([1; 16])).unwrap();
         (tmp, file)
+    }
+
+    #[test]
+    fn the_nodes_of_the_schedulers_host_each_keep_their_key_of_a_job() {
+        let (_tmp, mut file) = file();
+        let ann = name("ann");
+        for (node, count) in [(0, 1), (0, 2), (1, 3), (1, 3)] {
+            let claim = KeyOwnershipClaim::sign(&KeyPair::generate().unwrap(), &ann);
+            assert_eq!(claim.record_for_job(&ann, 7, node, &mut file), Ok(true));
+            assert_eq!(file.peers().iter().filter(|peer| peer.job() == Some(7)).count(), count);
+        }
     }
 
     #[test]
