@@ -5,7 +5,7 @@ use crate::daemon::NodeSettings;
 use dc_model::cluster::NodeCheck;
 use dc_sys::files::{call_within, escaped, is_disk_fault, probe_disk};
 use nix::errno::Errno;
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{FsFlags, statvfs};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const SLOW_DISK_PAUSE_NS: u64 = 10_000_000_000;
 enum ProbeKind {
     /// dcd or jobs write there. A frozen file system answers everything but a write.
     Write,
-    /// It must answer, and may be missing.
+    /// It must answer and not be read-only, and may be missing.
     Answer,
     /// It must exist and answer.
     Mount,
@@ -44,6 +44,7 @@ impl FileSystemProbe {
         let Self(path, kind) = &self;
         // A network file system has no cache for statvfs.
         let result = match (kind, statvfs(path)) {
+            (ProbeKind::Answer, Ok(found)) if found.flags().contains(FsFlags::ST_RDONLY) => Err(Errno::EROFS),
             (ProbeKind::Answer, _) | (ProbeKind::Mount, Ok(_) | Err(Errno::EACCES)) => Ok(()),
             (_, Err(errno)) => Err(errno),
             (ProbeKind::Write, Ok(_)) => probe_disk(path),
@@ -188,7 +189,7 @@ impl FileSystemProbes {
     pub fn failures(&self) -> impl Iterator<Item = (NodeCheck, String)> {
         self.paths.iter().filter_map(|(FileSystemProbe(path, kind), probed)| {
             Some(match probed.result?.err()? {
-                errno if *kind == ProbeKind::Write && is_disk_fault(errno) => disk_failure(path, errno),
+                errno if *kind != ProbeKind::Mount && is_disk_fault(errno) => disk_failure(path, errno),
                 Errno::ETIMEDOUT => (NodeCheck::FileSystem, format!("{} does not answer", escaped(path))),
                 errno => (NodeCheck::FileSystem, format!("{}: {}", escaped(path), errno.desc())),
             })

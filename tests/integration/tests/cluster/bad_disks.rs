@@ -304,3 +304,19 @@ fn a_script_whose_sweep_has_no_other_node_runs_elsewhere() {
     running.finish().assert_status(0);
     assert_eq!(read(&cluster, "all"), numbers(2));
 }
+
+#[test]
+fn a_node_drains_while_its_directory_for_tmpdirs_is_read_only() {
+    let spec = ClusterSpec {
+        first_node: 1,
+        scheduler: "job_tmp_dir = '/run/scratch'".to_owned(),
+        node: "health_interval = '1s'".to_owned(),
+        ..ClusterSpec::new(2, 1)
+    };
+    let Some(cluster) = TestCluster::start("a read-only job_tmp_dir", spec) else { return };
+    on_node(&cluster, 1, "mkdir /run/scratch; mount -t tmpfs -o ro none /run/scratch");
+    DiskFault::ReadOnly.wait_for_drain(&cluster, 1);
+    on_node(&cluster, 1, "mount -o remount,rw /run/scratch");
+    cluster.wait_until_up(&[1]);
+    cluster.assert_clean_shutdown();
+}
