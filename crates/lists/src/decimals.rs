@@ -8,6 +8,8 @@ use std::borrow::Cow;
 pub(super) struct DecimalMarkTracker {
     has_comma: bool,
     has_point: bool,
+    /// The first list such as 1,2,3, beside which 1,2 may be a list too.
+    first_list: Option<(u64, String)>,
     /// The first number in which a point may be a decimal mark or a thousands separator, such as 40.310, with its line.
     first_ambiguous: Option<(u64, String)>,
 }
@@ -26,13 +28,16 @@ impl DecimalMarkTracker {
             return Cow::Owned(text.replace(',', ".").into_bytes());
         } else {
             self.has_point |= is_decimal(number, '.');
+            if fraction.contains(',') && number.split(',').all(is_digits) {
+                self.first_list.get_or_insert_with(|| (line, text.to_owned()));
+            }
         }
         Cow::Borrowed(field)
     }
 
     /// Rejects a number such as 40.310, unless other numbers show that the point is the table's decimal mark.
     pub fn check_ambiguous_numbers(self) -> Result<(), SubtaskListError> {
-        match self.first_ambiguous {
+        match self.first_ambiguous.or(self.first_list.filter(|_| self.has_comma)) {
             Some((line, value)) if self.has_comma || !self.has_point => {
                 Err(SubtaskListError::InvalidLine { line, problem: ListLineError::AmbiguousNumber { value } })
             }
