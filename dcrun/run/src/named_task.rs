@@ -66,6 +66,9 @@ pub(crate) fn latest_job_to_resume(
             }
         }
     }
+    if let Some(job) = chosen {
+        crate::naming::last::check_logged_since(job.started_unix_s.unsigned_abs() * 1000)?;
+    }
     if is_later_job_running && let Some(job) = chosen {
         print_message(&format!(
             "a later job of this directory has not ended; this resumes the earlier {}",

@@ -64,9 +64,8 @@ impl JobResolver<'_> {
             Err(_) if purpose.only_looks() && latest.is_some() => {}
             Err(error) => return Err(error.into()),
         }
-        let unlogged_ms = submissions_path().and_then(|path| unlogged_unix_ms(path.parent()?));
-        if !purpose.only_looks() && latest.is_some_and(|start| Some(start.unix_ms) < unlogged_ms) {
-            return Err(NamingError::Unlogged);
+        if let Some(start) = latest.filter(|_| !purpose.only_looks()) {
+            check_logged_since(start.unix_ms)?;
         }
         if let Some(start) = latest
             && let Some(uuid) = JobUuid::parse(&start.uuid)
@@ -106,4 +105,10 @@ impl JobResolver<'_> {
         jobs.retain(|job| matches!(&job.files, Some(files) if Path::new(&files.cwd) == self.at.cwd));
         Ok(jobs.iter().map(|job| job.id).max())
     }
+}
+
+/// Refuses to take a job for the latest one if the log has had no room for a job since its start.
+pub(crate) fn check_logged_since(started_unix_ms: u64) -> Result<(), NamingError> {
+    let unlogged_ms = submissions_path().and_then(|path| unlogged_unix_ms(path.parent()?));
+    if Some(started_unix_ms) < unlogged_ms { Err(NamingError::Unlogged) } else { Ok(()) }
 }

@@ -5,7 +5,7 @@
 
 mod by_name;
 mod dependencies;
-mod last;
+pub(crate) mod last;
 mod number;
 
 pub use dependencies::with_job_numbers;

@@ -393,6 +393,11 @@ impl<'a> SourceCheck<'a> {
 
     fn has_file_changed(&self, name: &Path, is_stdin: bool) -> bool {
         let Some((path, file)) = self.input_file(name) else { return false };
+        // SQLite commits to a file beside a database that is open.
+        if matches!(with_suffix(&path, "-wal").metadata(), Ok(log) if log.len() > 0 && modified_ns(&log) > self.end.time_ns)
+        {
+            return true;
+        }
         let changed_ns = changed_ns(&path);
         if let Some(state) = self.earlier.state_of(&noted_name(self.record, name)) {
             if matches!(state, FileState::Absent) {
@@ -419,6 +424,12 @@ impl<'a> SourceCheck<'a> {
 fn changed_ns(path: &Path) -> u64 {
     let found = [path.metadata(), path.symlink_metadata()].into_iter().flatten();
     found.map(|file| time_ns(file.ctime(), file.ctime_nsec())).max().unwrap_or(0)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
 }
 
 /// A file counts as old on a file system that does not keep this time.

@@ -110,17 +110,24 @@ pub(crate) fn note_made_files(record: &JobRecord) {
     let of_last = of_row(numbered_subtasks(record).skip(1).last());
     common.retain(|name| of_last.contains(name));
     common.extend(shared_names(record));
-    let mut renewed = BTreeSet::new();
+    let mut own_files = BTreeSet::new();
+    let mut common_files = BTreeSet::new();
     for name in shared_names(record).into_iter().chain(of_rows) {
         if let Ok(file) = Places::of_job(record).path_of(&name).symlink_metadata()
             && time_ns(file.ctime(), file.ctime_nsec()) >= began_ns
-            // A file that all rows write is a log, and no row's work.
-            && (file.is_dir() || !common.contains(&name))
-            && renewed.insert(hash_name(record, &name))
         {
-            made.insert(hash_name(record, &name), extent(record, &name));
+            if file.is_file() && common.contains(&name) {
+                common_files.insert(name)
+            } else {
+                own_files.insert(name)
+            };
         }
     }
+    // A file that all rows write is a log, unless their work is nowhere else.
+    if own_files.is_empty() && record.options.merges.is_empty() && record.options.streams.stdout.is_none() {
+        own_files = common_files;
+    }
+    made.extend(own_files.iter().map(|name| (hash_name(record, name), extent(record, name))));
     if let Err(error) = MadeFiles(Some(made)).write(rows_file) {
         crate::messages::print_message(&format!(
             "a rerun cannot tell which files the rows have made: {error}"

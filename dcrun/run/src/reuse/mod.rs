@@ -10,6 +10,7 @@ mod members;
 mod names;
 mod output;
 mod pipe;
+mod scripts;
 mod sources;
 
 pub(crate) use check::{Change, SourceCheck};

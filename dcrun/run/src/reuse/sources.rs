@@ -5,6 +5,7 @@
 use super::members::{Members, Places};
 use super::names::{OwnNames, file_of_subtask, numbered_subtasks, shared_names};
 use super::pipe::PipedInput;
+use super::scripts::files_in_scripts;
 use super::{Change, OutputFile};
 use dc_client::history::JobLogPath;
 use dc_model::Record;
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 const NOTED_NAMES_MAX: usize = 128;
 const NOTED_SUBTASKS_MAX: usize = 128;
-const SYSTEM_DIRECTORIES: [&str; 3] = ["/usr", "/bin", "/sbin"];
+pub(super) const SYSTEM_DIRECTORIES: [&str; 3] = ["/usr", "/bin", "/sbin"];
 const HASHED_BYTES_MAX: u64 = 4 << 20;
 const FILE_CLOCK_POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// The longest tick of the clock by which Linux dates files.
@@ -103,7 +104,7 @@ impl RunEnd {
 pub(crate) struct Sources {
     pub(super) began_ns: u64,
     pub(super) files: Vec<(JobLogPath, FileState)>,
-    /// The files that the program reads because its input names them.
+    /// The files that the program reads because its input or its own text names them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) of_recipe: Vec<JobLogPath>,
     /// Whether the job may name further files.
@@ -120,6 +121,7 @@ pub(crate) struct Sources {
 /// Notes the sources of a new job in its record. `sent` are the files of `--bcast`, and `of_recipe` those that its input
 /// names. A job that `waits` for others may get its input from them.
 pub fn note_sources(record: &mut JobRecord, sent: &[PathBuf], of_recipe: &[PathBuf], waits: bool) {
+    let of_recipe = &[of_recipe, &files_in_scripts(record)].concat();
     let mut sources = Sources::observe(record, &[sent, of_recipe].concat());
     sources.of_recipe = of_recipe.iter().map(|name| noted_name(record, name)).collect();
     if waits {

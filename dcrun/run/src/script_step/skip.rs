@@ -381,7 +381,7 @@ fn hash_program(job: &NewJobRequest, at: &ProcessEnv) -> Option<u64> {
 }
 
 /// The names that a word has as `$NAME` or `${NAME}`.
-fn variable_names_in(word: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn variable_names_in(word: &[u8]) -> impl Iterator<Item = &[u8]> {
     word.split(|byte| *byte == b'$').skip(1).filter_map(|after_dollar| {
         let text = after_dollar.strip_prefix(b"{").unwrap_or(after_dollar);
         text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next()

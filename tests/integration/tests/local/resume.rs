@@ -316,7 +316,7 @@ fn resume_emits_json_events() {
 fn continue_option_starts_or_resumes_the_job() {
     let test_dir = TestDir::new();
     let dir = test_dir.path("ocean.job");
-    let kernel = r#"echo $DC_SUBTASK $RUN; test -e go || test $DC_SUBTASK = 0"#;
+    let kernel = r#"echo $DC_SUBTASK $(printenv RUN); test -e go || test $DC_SUBTASK = 0"#;
     let line = |options: &str, run: &str| {
         let options = format!("-n 2 --continue {} {options}", dir.display());
         test_dir.dcrun(&options).env("RUN", run).shell_kernel(kernel)

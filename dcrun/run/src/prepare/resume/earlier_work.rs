@@ -7,9 +7,11 @@ use crate::prepare::{JobSetupError, work};
 use crate::process_env::ProcessEnv;
 use crate::request::{RunOptions, Verbosity};
 use crate::reuse::{Change, HashedFile, OutputFile, RunEnd, SourceCheck, Sources};
+use crate::script_step::skip::variable_names_in;
 use crate::script_step::{is_parameter, is_script_requeued};
 use dc_job::job::{DurableJobState, DurableSubtaskState, SubtaskPhase};
 use dc_model::job::{JobRecord, OutputTarget};
+use dc_model::node::tmpdir::env_value;
 use dc_model::{Attempt, Outcome, Record, SubtaskId};
 use dc_spool::journal::{self, JobJournalReplay};
 use dc_spool::spool::{Spool, SpoolError};
@@ -162,6 +164,9 @@ impl EarlierWork<'_> {
             return Err(OutdatedWork::Map(why));
         }
         if keeps_finished {
+            if let Some(name) = changed_named_variable(record, self.env) {
+                return Err(OutdatedWork::Variable(name.escape_ascii().to_string()));
+            }
             if run_options.continues_in_rerun {
                 self.check_step(record)?;
             }
@@ -242,6 +247,17 @@ fn changed_mesh(record: &JobRecord) -> Option<std::path::PathBuf> {
     let origin = dc_domain::file::mesh_origin(&domain.file.path)?;
     let present = dc_domain::file::identify(&origin.path).ok()?;
     if present.hash.to_string() == origin.hash { None } else { Some(origin.path) }
+}
+
+/// A variable that the arguments name as `$NAME`, and that has another value than in the earlier run.
+fn changed_named_variable<'a>(record: &'a JobRecord, earlier: &[Vec<u8>]) -> Option<&'a [u8]> {
+    let of_first_row = record.subtasks.iter().take(1).flat_map(|row| row.args.iter());
+    let words = record.argv.iter().map(Vec::as_slice).chain(of_first_row);
+    words.flat_map(variable_names_in).find(|name| {
+        let is_set_anew = name.starts_with(b"SLURM") || matches!(*name, b"TMPDIR" | b"HOSTNAME" | b"PWD");
+        let value = |env| env_value(env, str::from_utf8(name).ok()?).map(<[u8]>::to_vec);
+        is_parameter(name) && !is_set_anew && value(earlier) != value(&record.env)
+    })
 }
 
 /// The name of a variable that differs, and is none of those that differ in every run.

@@ -86,10 +86,12 @@ fn a_continued_job_needs_its_file_of_output_again() {
 fn last_is_not_an_earlier_job_if_the_log_has_lost_the_latest() {
     let desk = Desk::on_one_machine();
     desk.output(
-        "dcrun $SWEEP; log=$(find ${XDG_STATE_HOME:-$HOME} -path '*/dc/jobs'); mv $log log; ln -s /dev/full $log
+        "touch bad-2; ! dcrun $SWEEP; log=$(find ${XDG_STATE_HOME:-$HOME} -path '*/dc/jobs'); mv $log log; ln -s /dev/full $log
         dcrun -n 1 true; mv log $log",
     );
-    desk.run("dcrun --rerun", 125).assert_stderr(&["your last job is unknown"]);
+    for option in ["--rerun", "--resume"] {
+        desk.run(&format!("dcrun {option}"), 125).assert_stderr(&["your last job is unknown"]);
+    }
 }
 
 #[test]
@@ -151,9 +153,18 @@ fn a_detached_row_and_a_task_run_again_if_others_still_have_their_file() {
 }
 
 #[test]
+fn rows_whose_only_output_is_a_shared_file_run_again_without_it() {
+    let desk = Desk::on_one_machine();
+    desk.output("dcrun -n 1 --subtasks runs.csv sh -c 'echo {x} >>all'");
+    for edit in [": >all", "rm all"] {
+        assert_eq!(desk.output(&format!("{edit}; dcrun --rerun; cat all")), "1 2 3");
+    }
+}
+
+#[test]
 fn a_log_of_all_rows_may_be_emptied_or_removed() {
     let desk = Desk::on_one_machine();
-    desk.output("dcrun --subtasks runs.csv sh -c 'echo {x} >>log'");
+    desk.output("dcrun --subtasks runs.csv sh -c 'echo {x} >>log; echo >out{x}'");
     for edit in [": >log", "rm log"] {
         desk.run(&format!("{edit}; dcrun --rerun"), 0).assert_stderr(&["keeps 3 rows"]);
     }

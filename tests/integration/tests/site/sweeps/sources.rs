@@ -350,3 +350,37 @@ fn a_jobs_own_writes_hinder_no_rerun_from_its_restart_file() {
         desk.run("dcrun --rerun", 0);
     }
 }
+
+#[test]
+fn the_files_that_a_wrapper_or_the_script_of_an_array_names_are_inputs() {
+    let desk = Desk::on_cluster();
+    desk.dir.write("wrapper", "#!/bin/sh\ncat factor >out$1$SLURM_ARRAY_TASK_ID\n");
+    for submit in ["dcrun --subtasks runs.csv ./wrapper {x}", "dcbatch -W -a 1-3 wrapper"] {
+        desk.output(&format!("chmod +x wrapper; echo 1 >factor; {submit}"));
+        let outputs = desk.output("echo 2 >factor; dcrun --rerun >&2; cat out1 out2 out3");
+        assert_eq!(outputs, "2 2 2", "{submit}");
+    }
+}
+
+#[test]
+fn a_commit_to_an_open_database_is_a_change() {
+    let desk = Desk::on_one_machine();
+    desk.output("echo >data.db; dcrun --subtasks runs.csv ./model {x} data.db");
+    desk.run("echo commit >data.db-wal; dcrun --rerun", 0).assert_stderr(&["data.db has changed"]);
+}
+
+#[test]
+fn a_continued_job_keeps_no_row_of_another_value_of_its_variable() {
+    let desk = Desk::on_one_machine();
+    let line = "dcrun -n 1 --continue job --subtasks runs.csv --merge concat:all sh -c './model {x} && echo $FACTOR'";
+    desk.run(&format!("touch bad-3; FACTOR=2 {line}"), 1);
+    desk.run(&format!("rm bad-3; FACTOR=100 {line}"), 125).assert_stderr(&["another value of $FACTOR"]);
+    desk.output(&format!("FACTOR=2 {line}"));
+}
+
+#[test]
+fn a_list_of_numbers_is_not_taken_for_a_decimal() {
+    let desk = Desk::on_one_machine();
+    desk.dir.write("layers.csv", "x;layers\n1;64,32\n2;128,64,32\n");
+    desk.run("dcrun --subtasks layers.csv echo {layers}", 125).assert_stderr(&["128,64,32 is ambiguous"]);
+}
