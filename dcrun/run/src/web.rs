@@ -16,12 +16,23 @@ pub(crate) fn dcweb_pid() -> Option<Pid> {
     DCWEB_PID.get().copied()
 }
 
-/// Starts dcweb, which exits a few seconds after the returned child is dropped or this process dies.
-pub(crate) fn show(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> Option<Child> {
+/// The running dcweb. It exits a few seconds after this is dropped or dcrun dies, so that the page can show the job's end.
+pub(crate) struct Page(Child);
+
+impl Drop for Page {
+    fn drop(&mut self) {
+        // A process that a script leaves behind would fail it.
+        if std::env::var_os("DC_JOB_UUID").is_some() && self.0.kill().is_ok() {
+            let _ = self.0.wait();
+        }
+    }
+}
+
+pub(crate) fn show(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> Option<Page> {
     let failed = |error| {
         messages::print_message(&format!("--web: cannot start dcweb: {error}; install it beside dcrun"))
     };
-    spawn_dcweb(directory, at_scheduler).map_err(failed).ok()
+    spawn_dcweb(directory, at_scheduler).map(Page).map_err(failed).ok()
 }
 
 fn spawn_dcweb(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> io::Result<Child> {

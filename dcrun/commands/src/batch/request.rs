@@ -49,10 +49,10 @@ impl BatchRequest {
         }
         record.options.failure.warning = options.signal;
         record.options.failure.stall_s = options.stall.seconds();
-        // A script that goes on from its restart files, or skips steps, does not write its earlier output again. That of a
+        // A script that goes on from its restart files, or skips work, does not write its earlier output again. That of a
         // stalled run says where it hung.
         let is_truncated = options.is_slurm
-            && !String::from_utf8_lossy(&script.text).contains("--skip-if-done")
+            && !String::from_utf8_lossy(&script.text).lines().any(skips_work)
             && options.restart_files.first_given().is_none()
             && options.stall.seconds().is_none();
         record.options.node.open_mode = match options.open_mode {
@@ -183,6 +183,11 @@ fn job_annotations(script: &BatchScript, options: &BatchOptions) -> Option<Box<J
 }
 
 /// The value of a variable that is set only if it is true.
+/// Whether a line has a step that keeps what an earlier run of the script has finished.
+fn skips_work(line: &str) -> bool {
+    line.contains("--skip-if-done") || line.contains("dcrun ") && line.contains(" --continue")
+}
+
 fn flag_value(is_on: bool) -> Option<String> {
     if is_on { Some("1".to_owned()) } else { None }
 }

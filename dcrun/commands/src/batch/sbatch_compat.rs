@@ -45,7 +45,7 @@ fn is_variable_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Refuses a script with options that would be lost: on a misspelt line, below the first command, or on `#PBS` lines alone. Returns
+/// Refuses a script with options that would be lost: below the first command, or on `#PBS` lines alone. Returns
 /// a warning for `#PBS` lines beside lines that count. The error is a one-line message.
 pub(crate) fn check_directives(text: &[u8], has_options: bool) -> Result<Option<&'static str>, String> {
     let text = String::from_utf8_lossy(text);
@@ -60,17 +60,6 @@ pub(crate) fn check_directives(text: &[u8], has_options: bool) -> Result<Option<
     if let Some((number, _)) = body.find(|(_, line)| has_mark(line, &["#DC", "#SBATCH"])) {
         return Err(format!(
             "line {number} has options below the first command or indented line: move it up, or begin it with ##"
-        ));
-    }
-    let is_misspelt = |line: &str| {
-        let mark = line.split_whitespace().next().unwrap_or_default();
-        let mut letters = mark.to_ascii_uppercase().into_bytes();
-        letters.sort_unstable();
-        letters == b"#ABCHST" && mark != "#SBATCH" && has_mark(line, &[mark])
-    };
-    if let Some((number, _)) = lines.iter().find(|(_, line)| is_misspelt(line)) {
-        return Err(format!(
-            "line {number} has options, but #SBATCH is misspelt: correct it, or begin it with ##"
         ));
     }
     match lines.iter().any(|(_, line)| has_mark(line, &["#PBS", "#BSUB"])) {

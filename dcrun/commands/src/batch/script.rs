@@ -5,6 +5,7 @@ use crate::CliError;
 use dc_model::cluster::ANNOTATION_BYTES_MAX;
 use dc_model::exit;
 use dc_sys::files::escaped;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
@@ -142,6 +143,11 @@ impl BatchScript {
     ) -> Result<Vec<String>, DirectiveError> {
         let mut all = Vec::new();
         for (number, line) in self.leading_comment_lines(is_slurm) {
+            let at =
+                |why: &str| DirectiveError { script: self.name.clone(), line: number, why: why.to_owned() };
+            if has_misspelt_mark(line) {
+                return Err(at("it has options, but #SBATCH is misspelt: correct it, or begin it with ##"));
+            }
             let of = |text: &[u8], mark| {
                 let rest = line.strip_prefix(text)?;
                 let ends = |next: &u8| {
@@ -157,8 +163,6 @@ impl BatchScript {
             else {
                 continue;
             };
-            let at =
-                |why: &str| DirectiveError { script: self.name.clone(), line: number, why: why.to_owned() };
             let words = split_words(&String::from_utf8_lossy(rest), is_slurm)
                 .ok_or_else(|| at("a quote is not closed"))?;
             if words.iter().any(|word| word.contains(char::REPLACEMENT_CHARACTER)) {
@@ -187,6 +191,17 @@ impl BatchScript {
 /// Splits a line into words with shell quoting, up to a comment. Returns `None` if a quote is not closed.
 pub(crate) fn split_shell_words(line: &str) -> Option<Vec<String>> {
     split_words(line, false)
+}
+
+/// Whether a line has options behind `#SBATCH` in small letters, with its letters in another order, or with one missing.
+fn has_misspelt_mark(line: &[u8]) -> bool {
+    let line = String::from_utf8_lossy(line);
+    let mut words = line.split_whitespace();
+    let Some(mark) = words.next().and_then(|word| word.strip_prefix('#')) else { return false };
+    let letters = BTreeSet::from_iter(mark.trim_end_matches(':').to_ascii_uppercase().chars());
+    let is_similar =
+        letters.len() >= 5 && mark.len() <= 7 && letters.iter().all(|letter| "SBATCH".contains(*letter));
+    is_similar && mark != "SBATCH" && words.next().is_some_and(|word| word.starts_with('-'))
 }
 
 /// Splits a line into words. With `is_slurm`, a comment may start within a word.

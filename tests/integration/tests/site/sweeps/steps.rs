@@ -94,8 +94,24 @@ fn a_finished_step_runs_again_if_the_script_has_undone_it() {
 #[test]
 fn a_misspelt_sbatch_line_is_refused() {
     let desk = Desk::on_cluster();
-    for (mark, status) in [("#SBACTH", 125), ("#sbatch", 125), ("##SBATCH", 0)] {
+    for (mark, status) in [("#SBACTH", 125), ("#sbatch", 125), ("#SBATH", 125), ("##SBATCH", 0)] {
         desk.dir.write("job", format!("#!/bin/sh\n{mark} --array=1-2\ntrue\n"));
         desk.run("dcbatch -W job", status);
+        desk.run("bash -c 'exec -a sbatch dcrun -W job'", if status == 0 { 0 } else { 255 });
     }
+}
+
+#[test]
+fn the_page_of_a_step_does_not_fail_its_script() {
+    Desk::on_cluster().output("dcbatch -W --wrap 'dcrun --web true'");
+}
+
+#[test]
+fn a_queue_that_drains_takes_the_merge_of_its_job() {
+    let desk = Desk::on_cluster();
+    desk.output(
+        "dcrun --detach -i none -n 1 --merge concat:all sh -c 'until [ -e go ]; do sleep 0.05; done; echo a'",
+    );
+    desk.output("dcctl stop --state drain $(bash -c 'exec -a sinfo dcrun -h -o %R')");
+    assert_eq!(desk.output("touch go; dcctl wait 1 >&2; cat all"), "a");
 }

@@ -283,7 +283,10 @@ fn admit_to_named_queue(tables: &mut Tables, job: &mut JobSubmission) -> Result<
     if outer.is_some() {
         return index.check_limits(&subqueue.rules.step_limits, &demand);
     }
-    check_queue_accepts_jobs(tables, subqueue.queue)?;
+    // A queue that drains would never empty without the merges of its jobs.
+    if !is_awaited_merge(tables, job) {
+        check_queue_accepts_jobs(tables, subqueue.queue)?;
+    }
     let of_rank = Some(&job.decoded.spec().options.resources);
     let needs_gpus = || demand.at_start.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
     if let Some(budget) = index.exhausted_budget(subqueue, needs_gpus) {
