@@ -123,10 +123,10 @@ fn progress_bar_counts_items() {
     place.write("in", lines(1..=4));
     place.write_script(
         "worker",
-        "while read a; do until [ $a != 4 ] || [ -e go ]; do sleep 0.05; done; echo $a; done",
+        "while read a; do until [ $a != 2 ] || [ -e go ]; do sleep 0.05; done; echo $a; done",
     );
     let mut terminal = PtySession::start(&place.dcrun("-n 1 --items in ./worker").env("TERM", "xterm"));
-    terminal.wait_for_text("75 %, 3 of 4 items answered");
+    terminal.wait_for_text("25 %, 1 of 4 items answered");
     place.write("go", "");
     terminal.wait_for_text("4 items answered in");
     assert_eq!(terminal.wait_for_exit(), 0);
