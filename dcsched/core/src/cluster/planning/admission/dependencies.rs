@@ -491,7 +491,7 @@ fn last_task_start(tables: &Tables, id: JobId) -> Option<Tick> {
     if live.last_task_start == 0 { None } else { Some(live.last_task_start) }
 }
 
-/// Takes a job out of the queue if it waits for something. Only [`Cluster::resolve_dependencies`] puts it back.
+/// Takes a job out of the queue if it waits for something. Only `Cluster::resolve_dependencies` puts it back.
 pub(crate) fn hold_back_job(tables: &mut Tables, id: JobId) -> bool {
     let is_blocked = policy_hold_reason(tables, id).is_some() || tables.node_of_earlier_epilog(id).is_some();
     let Some(entry) = tables.jobs.get_mut(id) else { return false };

@@ -59,7 +59,7 @@ impl WholeJobRequest {
     }
 }
 
-/// Like [`slice::partition_point`], but tries early times first: few nodes have room then, so they are cheap to test.
+/// Like `slice::partition_point`, but tries early times first: few nodes have room then, so they are cheap to test.
 fn early_partition_point(times: &[Tick], is_too_early: impl Fn(&Tick) -> bool) -> usize {
     let mut from = 0;
     let mut until = 7;
