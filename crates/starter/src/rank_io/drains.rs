@@ -65,14 +65,35 @@ struct DrainThread {
     is_truncated: bool,
 }
 
+/// The pipe of a stream that becomes the result unless the attempt commits another.
+#[derive(Debug)]
+struct CopiedPipe {
+    pipe: Weak<OwnedFd>,
+    results: ResultStore,
+    subtask: SubtaskId,
+    attempt: Attempt,
+}
+
 #[derive(Debug)]
 struct DrainHandle {
     activity: Arc<DrainActivity>,
     wakeup: Arc<EventFd>,
     /// The pipe of a stream that becomes the result, as long as it is being read.
     result_pipe: Option<Weak<OwnedFd>>,
+    copied_pipe: Option<CopiedPipe>,
     commits: Sender<bool>,
     is_woken: bool,
+}
+
+impl DrainHandle {
+    fn pipe_of_result(&self) -> Option<Arc<OwnedFd>> {
+        match &self.copied_pipe {
+            Some(CopiedPipe { pipe, results, subtask, attempt }) => {
+                pipe.upgrade().filter(|_| matches!(results.meta(*subtask, *attempt), Ok(None)))
+            }
+            None => self.result_pipe.as_ref()?.upgrade(),
+        }
+    }
 }
 
 /// The threads that copy ranks' output from pipes into shared files or results, by attempt.
@@ -107,6 +128,12 @@ impl OutputDrains {
             DrainTarget::Result(..) => Some(Arc::downgrade(&pipe)),
             DrainTarget::File(..) | DrainTarget::Descriptor(_) => None,
         };
+        let copied_pipe = copy.as_ref().map(|copy| CopiedPipe {
+            pipe: Arc::downgrade(&pipe),
+            results: copy.results().clone(),
+            subtask: launch.subtask,
+            attempt: launch.attempt,
+        });
         let activity = Arc::new(DrainActivity::default());
         let drain = DrainThread {
             activity: Arc::clone(&activity),
@@ -133,7 +160,14 @@ impl OutputDrains {
         thread.spawn(run).map_err(|_| Errno::EAGAIN)?;
         let (left, held) = self.handles.entry(key).or_default();
         *left += 1;
-        held.push(DrainHandle { activity, wakeup, result_pipe, commits: sender, is_woken: false });
+        held.push(DrainHandle {
+            activity,
+            wakeup,
+            result_pipe,
+            copied_pipe,
+            commits: sender,
+            is_woken: false,
+        });
         Ok(())
     }
 
@@ -200,7 +234,7 @@ impl OutputDrains {
     #[must_use]
     pub fn is_result_open(&self, key: AttemptKey) -> bool {
         let held = self.handles.get(&key).into_iter().flat_map(|(_, held)| held);
-        held.filter_map(|held| held.result_pipe.as_ref()?.upgrade()).any(|pipe| {
+        held.filter_map(DrainHandle::pipe_of_result).any(|pipe| {
             let mut fds = [PollFd::new(pipe.as_fd(), PollFlags::empty())];
             poll(&mut fds, PollTimeout::ZERO) == Ok(0)
         })

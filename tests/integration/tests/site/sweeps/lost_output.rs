@@ -197,3 +197,11 @@ fn a_job_without_rows_is_not_done_once_its_output_is_gone() {
     desk.run("dcrun -n 1 echo 1 >out; dcrun --rerun >>out; dcrun --rerun >out", 125)
         .assert_stderr(&["file of >"]);
 }
+
+#[test]
+fn printed_output_is_no_result_if_a_killed_process_could_have_added_to_it() {
+    let desk = Desk::on_one_machine();
+    let line = "dcrun -n 1 --merge concat:all sh -c";
+    desk.run(&format!("! {line} 'sleep 600 & echo early'"), 0).assert_stderr(&["may be truncated"]);
+    assert_eq!(desk.output(&format!("{line} 'sleep 600 & echo own | dcspool result'; cat all")), "own");
+}
