@@ -2,7 +2,7 @@
 //! *subqueue*, ordered by job number unless the user has given another order. Only the heads of subqueues are kept
 //! sorted, so the length of a subqueue costs others nothing.
 //!
-//! The index is derived state: other code marks a job as changed, and `Tables::update_queue_index` reads it again.
+//! The index is derived state: other code marks a job as changed, and `update_queue_index` reads it again.
 
 use crate::fair_share::{FairShare, UsageAssociation};
 use crate::job_map::JobMap;

@@ -43,7 +43,7 @@ pub enum ClusterEvent {
     DiskSpace {
         has_space: bool,
     },
-    /// A node registered. Ignored if [`super::Nodes::duplicate_node`] rejects it.
+    /// A node registered. Ignored if [`super::Tables::duplicate_node`] rejects it.
     Registered(Box<NodeRegistration>),
     /// A registering node lists its attempts of one job.
     AttemptsListed {
@@ -125,7 +125,7 @@ pub enum ClusterEvent {
         job: JobId,
         subtask: Option<SubtaskId>,
     },
-    /// Change or requeue a job. Ignored if [`super::Admission::check_change`] refuses the change.
+    /// Change or requeue a job. Ignored if [`super::check_change`] refuses the change.
     Change {
         job: JobId,
         change: Box<Change>,

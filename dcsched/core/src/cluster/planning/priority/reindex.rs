@@ -95,7 +95,7 @@ pub(crate) fn update_queue_index(tables: &mut Tables, out: &mut Vec<ClusterActio
     }
 }
 
-/// Removes a job from the queue index. The next [`Tables::update_queue_index`] adds it again by its scheduling
+/// Removes a job from the queue index. The next [`update_queue_index`] adds it again by its scheduling
 /// info.
 pub(crate) fn remove_from_queue_index(tables: &mut Tables, id: JobId, out: &mut Vec<ClusterAction>) {
     if let Some(old) = tables.queue_index.job(id).copied() {

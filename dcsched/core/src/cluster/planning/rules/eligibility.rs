@@ -1,6 +1,6 @@
 //! Which free cores a job may take, given the rules of its queue, limits, maintenance, and the backfill reservations of
-//! jobs before it. The placement code sees all these rules through `Placement::free_cores_for` and
-//! `Placement::ranks_fitting_spare`.
+//! jobs before it. The placement code sees all these rules through `free_cores_for` and
+//! `ranks_fitting_spare`.
 
 use super::claimed::{override_preemption_claims, unclaimed_node_resources};
 use super::core_caps::{cores_within_caps, is_in_group};

@@ -38,12 +38,12 @@ pub enum ControlEvent {
         node: NodeId,
         reason: String,
     },
-    /// Ignored if [`crate::cluster::Admission::check_suspension`] refuses it.
+    /// Ignored if [`crate::cluster::check_suspension`] refuses it.
     Suspend {
         job: JobId,
         is_suspended: bool,
     },
-    /// Ignored if [`crate::cluster::Admission::check_task_suspension`] refuses it.
+    /// Ignored if [`crate::cluster::check_task_suspension`] refuses it.
     SuspendTasks {
         job: JobId,
         tasks: Array,
