@@ -37,7 +37,6 @@ pub enum ClusterAction {
         /// The job's UUID; for a repeated key, that of the existing job.
         uuid: JobUuid,
     },
-    /// A job is refused.
     Refused {
         request: ClientRequestId,
         /// Exit status for a client that made only this request.

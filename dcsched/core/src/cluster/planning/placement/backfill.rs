@@ -33,7 +33,6 @@ const RESERVATION_REUSE_NS: u64 = 20_000_000;
 /// The nodes and cores that a job needs at once in order to start.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct WholeJobRequest {
-    /// Minimum number of nodes.
     pub nodes_min: usize,
     /// Minimum number of cores on each node.
     pub cores_per_node: u32,
